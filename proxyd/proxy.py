@@ -95,7 +95,7 @@ class Proxy:
         return with_reflection([*self.checked_services(), self.health.service()])
 
     def sibling_services(self) -> list[Service]:
-        """Return what siblings may ask. The answers are about this process alone."""
+        """Return the services that sibling proxies may call. The answers are about this process alone."""
 
         async def top(request: TopRequest, call: Call) -> TopResponse:
             return self.admission.top(request.rows)
@@ -131,7 +131,7 @@ class Proxy:
         return [stream for proxy in (self.anonymous, *self.users) for stream in proxy.watch.streams]
 
     def add_user(self, credentials: Mapping[str, str], refused: Refused) -> UserProxy:
-        """Return a new part for the user with this metadata. The caller runs it."""
+        """Return a new `UserProxy` for the user with this metadata. The caller must run it."""
         links = UserLinks(self.table, self.endpoints.links, credentials, refused)
         proxy = UserProxy(self._shared, links, refused, self.anonymous.shared_watches.common)
         self.users.add(proxy)

@@ -71,7 +71,7 @@ def _proxies(
         return security.dial(address, table.cluster_id)
 
     table = LeaderTable(read_from=configuration.read_from, endpoints=configuration.addresses)
-    if successor is not None:  # or a stale node of the former cluster might be seen first
+    if successor is not None:  # a new table might see a stale node of the former cluster first
         address, update, previous = successor
         table.start_from_successor(previous, address, update, current_time())
     security.clients.has_users = lambda: table.has_users
@@ -105,8 +105,8 @@ async def _serve(
     proxy, users = _proxies(configuration, security, log, successor)
     services = users.services()
     stopping, streams_max = process.shutdown_requested.is_set, configuration.max_concurrent_streams
-    watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
-    monitoring = watched.pages
+    proxy_monitoring = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
+    monitoring = proxy_monitoring.pages
     traffic = proxy.admission.traffic
     gateway = Gateway(routes(services), monitoring.health, configuration.allowed_hosts, streams_max, traffic)
     async with trio.open_nursery() as nursery:

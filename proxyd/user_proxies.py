@@ -54,7 +54,7 @@ _PUBLIC_SERVICES: Final = frozenset(
     }
 )
 """Services that reveal no keys."""
-_SWITCHES: Final = {"/etcdserverpb.Auth/AuthEnable": True, "/etcdserverpb.Auth/AuthDisable": False}
+_AUTH_SWITCHES: Final = {"/etcdserverpb.Auth/AuthEnable": True, "/etcdserverpb.Auth/AuthDisable": False}
 
 _Credentials = str | Identity
 """A token, or the identity in a certificate."""
@@ -102,7 +102,7 @@ class UserProxies:
         self._per_name: Counter[str] = Counter()
         """The number of `_users` by user name. A client that logs in for every call has many."""
         self._nursery: trio.Nursery | None = None
-        self._runs = trio.Event()
+        self._is_running = trio.Event()
         self._had_users = False
         self._gate = LeaderGate(self._table, partial(timeout_error, self._table))
 
@@ -121,7 +121,7 @@ class UserProxies:
         async with trio.open_nursery() as self._nursery:
             start_supervised(self._nursery, self._gate.run)
             self._had_users = self._table.has_users
-            self._runs.set()
+            self._is_running.set()
             await supervise(self._follow_authentication)
 
     async def _follow_authentication(self) -> None:
@@ -190,15 +190,16 @@ class UserProxies:
         if call.method.is_stream:
             user.streams[call] = None
             call.at_end(partial(user.on_stream_ended, call))
-        if path in _SWITCHES:
-            call.spawn(partial(self._switch, user.starts[path], request, call))
+        if path in _AUTH_SWITCHES:
+            call.spawn(partial(self._switch_auth, user.starts[path], request, call))
         else:
             user.starts[path](request, call)
 
-    async def _switch(self, start: Start, request: bytes, call: Call) -> Serialized:
-        """Enable or disable authentication. The caller's next call is routed by the leader table."""
+    async def _switch_auth(self, start: Start, request: bytes, call: Call) -> Serialized:
+        """Enable or disable authentication. Wait until the leader table shows the change, because the table
+        decides how the caller's next call is routed."""
         reply = await invoke(start, request, call)
-        await self._table_shows(has_users=_SWITCHES[call.method.path])
+        await self._table_shows(has_users=_AUTH_SWITCHES[call.method.path])
         return reply
 
     async def _table_shows(self, *, has_users: bool) -> bool:
@@ -219,8 +220,8 @@ class UserProxies:
         return None if user is None else _name_in(credentials)
 
     def _known_user(self, call: Call) -> _User | None:
-        """Return the call's user, or None if a node must first check its credentials, or tell
-        whether they count."""
+        """Return the call's user, or None if a node must first check the credentials or report whether
+        authentication is enabled."""
         token = token_in(call.metadata)
         if token and named_in(token) is not None:
             return self._users.get(token)  # the table may not show yet that authentication is enabled
@@ -261,7 +262,7 @@ class UserProxies:
                 raise refused.with_outcome(Outcome.NOT_DONE) from None
 
     async def _user(self, key: _Credentials, metadata: Mapping[str, str]) -> _User:
-        await self._runs.wait()
+        await self._is_running.wait()
         assert self._nursery is not None
         if (user := self._users.get(key)) is not None:
             return user

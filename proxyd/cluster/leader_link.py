@@ -3,7 +3,8 @@
 The stream shares the connection of the node's link, so it is ready as soon as the leader table names a new
 leader. All commands that the old leader left unanswered are resent with their old sequence numbers; the
 replicated sessions deduplicate them. Commands come from proxyd's own sessions (`proxyd.routing.writes`) and
-from clients' streams (`proxyd.services.relay`). While the leader is out of reach, a follower relays them.
+from clients' streams (`proxyd.services.relay`). While the leader is unreachable, a follower relays the
+commands.
 """
 
 from collections.abc import Mapping
@@ -27,7 +28,7 @@ class LeaderLink:
         self._table = table
         self._links = links
         self._refused = refused
-        self._tried = self._route()
+        self._last_route = self._route()
 
     def _route(self) -> tuple[Leader | None, str | None]:
         return self._table.leader, self._table.write_address()
@@ -42,17 +43,17 @@ class LeaderLink:
         """See `raftd.shared.session.driver.Route`."""
         await self.pipeline.wait_for_work()
         table = self._table
-        self._tried = self._route()
+        self._last_route = self._route()
         link = self._links.get(table.write_address() or "")
         if link is None:
             raise MOVED.status()
         # While there is no leader, stay with the old one: it alone may know a command's outcome.
-        is_current = table.as_long_as(lambda: table.leader is None or self._route() == self._tried)
+        is_current = table.as_long_as(lambda: table.leader is None or self._route() == self._last_route)
         metadata = None if link.address == table.leader_address() else {RELAY_COMMANDS: "true"}
         return Attempt(link.stream(SESSION_STREAM, metadata=metadata), is_current)
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self.pipeline, result.error, self._refused)
-        with self._table.as_long_as(lambda: self._route() == self._tried):
+        with self._table.as_long_as(lambda: self._route() == self._last_route):
             await trio.sleep(redial_pause_s())
         return True

@@ -5,8 +5,8 @@ else queries it and waits for changes.
 
 Invariants:
 - The known leader's term never decreases: the highest term wins, and a stale leader cannot come back.
-- All views belong to one lineage (`raftd.shared.lineage`), the first one seen. For another, the proxy
-  starts over with a new table (`proxyd.cluster.succession`).
+- All views belong to one lineage (`raftd.shared.lineage`), the first one seen. To serve another lineage, the
+  proxy starts over with a new table (`proxyd.cluster.succession`).
 """
 
 import math
@@ -79,7 +79,7 @@ class LeaderTable:
     has_users: bool = False
     """True if authentication is enabled, according to the node that has applied the most."""
     policy: int = 0
-    """That node's `TableUpdate.policy`."""
+    """The `TableUpdate.policy` of the node that has applied the most."""
     knows_users: bool = False
     """False from the proxy's start until `has_users` can be relied on."""
     no_endpoint: str = ""
@@ -92,15 +92,16 @@ class LeaderTable:
     """The network's share of the time for a linearizable read, and for a write."""
     reads_by_member: Counter[int] = field(default_factory=Counter)
     hedging: Hedging = field(default_factory=Hedging)
-    """All users' reads share it."""
+    """Decides when a read is overdue. It is shared by the reads of all users."""
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced, when `wait_change` returns."""
     endpoints: Sequence[str] = ()
     """The addresses in --endpoints."""
     _views: dict[str, NodeView] = field(default_factory=dict)
     _seen_clusters: SeenClusters = field(default_factory=SeenClusters)
-    _places: set[tuple[int, str]] = field(default_factory=set)
-    """Members, each with an address at which it has answered, or to which it has changed its URLs."""
+    _known_addresses: set[tuple[int, str]] = field(default_factory=set)
+    """Pairs of a member's id and an address at which that member has answered, or to which it has moved by
+    changing its URLs."""
     _first_heard_at: float = math.inf
     _members_at: tuple[int, int] = (0, 0)
     _leader_term: int = 0
@@ -116,7 +117,8 @@ class LeaderTable:
         self.observe(address, update, now)
         self.on_lost(address)
         for other, foreign_member in previous._seen_clusters.foreign.items():
-            # These may all be gone before they are dialled again, and another cluster may take their place.
+            # Remember the successor's other nodes now. They may all be gone before they are dialled again,
+            # and yet another cluster may take their addresses.
             if foreign_member.cluster_id == update.cluster_id and other in self.endpoints:
                 self._views.setdefault(other, NodeView(other, foreign_member.member_id))
         self._seen_clusters = seen_clusters_after(
@@ -163,24 +165,25 @@ class LeaderTable:
             view.led_term, self._seen_clusters.led_at = update.term, now
         view.commit_index, view.applied_index = update.commit_index, update.applied_index
         self._applied.reach(view.applied_index, now)
-        is_ahead = view.applied_index >= self.applied_index  # those that have applied more may be gone
+        is_ahead = view.applied_index >= self.applied_index  # nodes that were ahead may be gone
         view.lag_s = 0.0 if is_ahead else self._applied.age_s(view.applied_index, now)
         view.revision = max(view.revision, update.revision)
         self.on_compacted(update.compacted_revision)
         self.election_timeout_ms = update.election_timeout_ms or self.election_timeout_ms
         notable |= self._update_members(update)
-        self._places.add((view.member_id, address))
+        self._known_addresses.add((view.member_id, address))
         self._first_heard_at = min(self._first_heard_at, now)
-        if not self.knows_users and self._settles_users(update, now):
+        if not self.knows_users and self._reveals_auth_state(update, now):
             self.knows_users = notable = True
         usable = self.is_usable(view, now)
         notable |= usable != view.was_usable
         view.was_usable = usable
         self._recompute(notable)
 
-    def _settles_users(self, update: TableUpdate, now: float) -> bool:
+    def _reveals_auth_state(self, update: TableUpdate, now: float) -> bool:
         """True if this update tells whether authentication is enabled. A node that has just started, or lags,
-        may have missed that it is. Without a quorum it is believed in the end, as it believes itself."""
+        may not have applied the entry that enabled authentication. If there is no quorum, the node's word is
+        accepted after a wait, because the node itself acts on it too."""
         has_caught_up = bool(update.leader) and update.applied_index >= update.commit_index
         is_current = has_caught_up or update.leader == update.member_id
         has_waited = now - self._first_heard_at >= LEADERLESS_TIMEOUTS * self.election_timeout_s
@@ -205,7 +208,7 @@ class LeaderTable:
         """Record whether calls get through to this address."""
         view = self._views.get(address)
         if view is None or not view.live:
-            return  # the check has ended with the node's watch, and would never clear its verdict
+            return  # the checks end with the node's watch, so nothing would clear the flag
         view.is_path_broken = is_broken
         view.was_usable = self.is_usable(view, view.heard_at)
         self._recompute(True)
@@ -238,7 +241,7 @@ class LeaderTable:
         return self.leader is not None
 
     async def wait_change(self) -> None:
-        """Wait until the leader, the members, or a node's presence or health change.
+        """Wait until the leader, the members, or a node's liveness or health change.
 
         No change is missed, provided that the caller does not await between reading the table and calling
         this.
@@ -274,8 +277,8 @@ class LeaderTable:
 
     def alarms(self, now: float) -> TableAlarms | None:
         """Return the alarms that nodes report, or None if they are unknown. The leader's report is preferred,
-        since followers lag a little, but its release may not report any. A node without a leader does not
-        know other members' alarms, so its report is used only if it contains one."""
+        since followers lag a little. A follower's is used if the leader's has no alarms field. A node without
+        a leader does not know other members' alarms, so its report is used only if it contains one."""
         views = sorted(self.live_nodes(), key=lambda view: view.member_id != view.leader)
         for view in views:
             if view.alarms is not None and self.health(view, now) is NodeHealth.HEALTHY:
@@ -323,8 +326,8 @@ class LeaderTable:
         return view is not None and view.live and not (view.silent or view.is_path_broken)
 
     def write_address(self) -> str | None:
-        """Return where to send what is meant for the leader: to itself or, while it is out of this proxy's
-        reach, to a follower that passes it on."""
+        """Return the address for requests to the leader. That is the leader's own address or, while this
+        proxy cannot reach the leader, the address of a follower that relays them."""
         if self.leader is None:
             return None
         if not self.reaches_leader:
@@ -334,8 +337,8 @@ class LeaderTable:
         return self.leader_address()
 
     def address_of(self, member_id: int) -> str | None:
-        """Return a node's address, even if its watch is currently down. An address that it advertises does
-        not count while another member answers there."""
+        """Return a node's address, even if its watch is currently down. Its advertised address is not used
+        while another member answers there."""
         if (view := self.view_of(member_id)) is not None:
             return view.address
         for member in self.members:
@@ -347,19 +350,22 @@ class LeaderTable:
     def addresses_of_missing_members(self, besides: Sequence[str]) -> list[str]:
         """Return where else to look for the members that are not live at any of the addresses `besides`.
 
-        A member that was the last to answer at one of those is waited for, unless there is evidence of a
-        move. That address may be a tunnel, and the advertised one may lead to a copy of the member."""
+        If a member was the last node to answer at one of the addresses `besides`, the proxy waits for it to
+        return there, unless there is evidence that it has moved. The reason is that such an address may be a
+        tunnel, and the member's advertised address may lead to a clone of the member."""
         views = [view for view in self._views.values() if view.address in besides]
         present, awaited = {view.member_id for view in views if view.live}, {view.member_id for view in views}
         addresses = [
             address
             for member_id, address in _advertised(self.members)
-            if member_id not in present and (member_id not in awaited or (member_id, address) in self._places)
+            if member_id not in present
+            and (member_id not in awaited or (member_id, address) in self._known_addresses)
         ]
         return [address for address in dict.fromkeys(addresses) if address not in besides]
 
     def addresses_after_recovery(self) -> list[str]:
-        """Return where else to look for the cluster: where the previous table found it."""
+        """Return the address at which the previous table found this cluster as its successor, if that address
+        is still to be watched."""
         return [self._seen_clusters.found_at] if self._seen_clusters.found_at else []
 
     def name_of(self, member_id: int) -> str:
@@ -397,8 +403,10 @@ class LeaderTable:
         if members == self.members:
             return False
         before, after = set(_advertised(self.members)), set(_advertised(members))
-        published = {member_id for member_id, _ in before}  # a member's first URLs are no move
-        self._places = (self._places & after) | {place for place in after - before if place[0] in published}
+        published = {member_id for member_id, _ in before}  # publishing first URLs is not a move
+        self._known_addresses = (self._known_addresses & after) | {
+            place for place in after - before if place[0] in published
+        }
         self.members = members
         return True
 
@@ -425,7 +433,7 @@ class LeaderTable:
                     scope.cancel()
 
     def _update_nearest(self) -> bool:
-        """Return True if other nodes are the nearest now."""
+        """Recompute `nearest`, and return True if it has changed."""
         leader_id = 0 if self.leader is None else self.leader.member_id
         usable = [view for view in self.live_nodes() if view.was_usable]
         leader = next((view for view in usable if view.member_id == leader_id), None)
@@ -445,11 +453,11 @@ class LeaderTable:
         for view in live:
             if not view.leader or view.term < self._leader_term or (best and view.term <= best.term):
                 continue
-            own = by_member.get(view.leader)
+            leaders_view = by_member.get(view.leader)
             resigned = (
-                own is not None
-                and own.leader != own.member_id
-                and (own.term > view.term or own.led_term == view.term)
+                leaders_view is not None
+                and leaders_view.leader != leaders_view.member_id
+                and (leaders_view.term > view.term or leaders_view.led_term == view.term)
             )
             if not resigned:
                 best = Leader(view.leader, view.term)
@@ -461,8 +469,8 @@ def _advertised(members: Sequence[TableMember]) -> list[tuple[int, str]]:
 
 
 def _preference(view: NodeView) -> tuple[bool, bool, float]:
-    """Rank one node's addresses. Those that work tie, so that the same one stays in use: each change would
-    move the watches and restart the writes."""
+    """Rank one node's addresses. All working addresses rank equally, so that the same one stays in use: each
+    change would move the watches and restart the writes."""
     if not view.live:
         return False, False, view.heard_at
     return True, not (view.silent or view.is_path_broken), 0.0

@@ -1,7 +1,7 @@
 """The control plane: one `LeaderTable.Watch` stream per node, for as long as proxyd runs.
 
-It watches all --endpoints and the members that they report, redials lost ones, feeds the leader table, and
-keeps a data link to every live node. Nothing is polled: an idle cluster sends only heartbeats.
+`LeaderWatch` watches all --endpoints and the members that they report, redials lost nodes, feeds the leader
+table, and keeps a data link to every live node. Nothing is polled: an idle cluster sends only heartbeats.
 """
 
 import math
@@ -205,7 +205,7 @@ class LeaderWatch:
             while True:
                 self._observe(address, await self._next_updates(address, updates, link))
         except Status as status:
-            if status.reason is Reason.NO_ANSWER:  # with a long election timeout, the connection is first
+            if status.reason is Reason.NO_ANSWER:  # the ping can time out before a long election timeout
                 self._table.on_silent(address)
             raise
         finally:
@@ -240,8 +240,9 @@ class LeaderWatch:
                 start_supervised(nursery, measure, partial(self._check_path, link))
 
     async def _check_path(self, link: NodeLink) -> None:
-        """Avoid a node whose link has stalled although its small updates arrive, until it has carried a
-        large message again. That it has reconnected proves nothing, because a wrong MTU allows for that."""
+        """Avoid a node whose data link has stalled although its small table updates still arrive, until the
+        link has carried a large message again. A successful reconnection proves nothing, because small
+        packets get through even with a wrong MTU."""
         address = link.address
         while True:
             await link.wait_until_broken()
@@ -267,9 +268,9 @@ class LeaderWatch:
         )
 
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:
-        """Receive a node's next updates. Once they are an election timeout overdue, it gets no new calls;
-        after several it is dialled again. A node that is busy sending a very large reply is not silent: any
-        other node would take as long."""
+        """Receive a node's next updates. Once the updates are an election timeout overdue, the node gets no
+        new calls. After several election timeouts, it is dialled again. A node that is busy sending a very
+        large reply is not silent: any other node would take as long."""
         timeout_s = self._table.election_timeout_s
         received_bytes, pause_s = -1, self._table.pause_s(address)
         while received_bytes != link.received_bytes:
@@ -302,7 +303,8 @@ class LeaderWatch:
 
 
 async def _carries_large_messages(link: NodeLink) -> bool:
-    """A refusal counts as an answer. The connection's pings bound the wait."""
+    """True if the node answers a padded request, even with an error. The call needs no timeout, because the
+    connection's pings end it if the node is gone."""
     try:
         await link.unary(
             COUNTERS, CountersRequest(padding=bytes(PROBE_BYTES)).SerializeToString(), math.inf, None

@@ -28,8 +28,8 @@ FOLLOWERS: Final = "followers"
 def nearest(
     followers: Sequence[NodeView], leader: NodeView | None, read_from: str, before: frozenset[NodeView]
 ) -> frozenset[NodeView]:
-    """Choose among healthy nodes. `before` is the previous result. A node that has not been measured yet is
-    chosen only if none has."""
+    """Choose among healthy nodes. `before` is the previous result. A node whose round trip has not been
+    measured yet is chosen only if no node's has."""
     candidates = [*followers, leader] if leader is not None and read_from == NEAREST else followers
     measured = {view: view.round_trip_s for view in candidates if view.round_trip_s is not None}
     if not measured:

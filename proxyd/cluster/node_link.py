@@ -2,7 +2,7 @@
 
 A link gets calls while its node's watch is up (`proxyd.cluster.leader_watch` runs it). A read that the node
 does not answer fails with UNAVAILABLE, at once if the stream breaks, and `proxyd.routing.reads` retries it on
-another node. Writes have their own stream on it (`proxyd.cluster.leader_link`).
+another node. Writes have their own stream on the same connection (`proxyd.cluster.leader_link`).
 
 Every node has a link, so that a proxy need not connect to a new leader.
 """
@@ -45,8 +45,8 @@ class HasLinks(Protocol):
 
 
 class NodeLink:
-    """Reads and calls to the node at `address`. `fallback` replaces `dial` once that has led to another
-    server."""
+    """Reads and calls to the node at `address`. If `dial` connects to another server than expected,
+    `fallback` is used from then on."""
 
     def __init__(self, address: str, dial: Dial, fallback: Dial | None = None) -> None:
         self.address = address

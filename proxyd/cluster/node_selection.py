@@ -11,7 +11,8 @@ from proxyd.cluster.node_view import NodeView
 from raftd.shared.tasks.clock import current_time
 
 SPILL_OVER_S: Final = 0.002
-"""Reads spill over to the next node while they queue for this much longer than the detour would take."""
+"""Reads spill over to a more distant follower if it would answer this much sooner than the nearest node,
+where they are queueing."""
 
 
 class Rank(IntEnum):
@@ -55,8 +56,9 @@ class NodeSelector:
 
     def in_turn(self, preferred: int = 0) -> list[NodeView]:
         """Return the nodes in the order in which to try them: first the member `preferred` if it is healthy
-        and no further away than the best, otherwise one of the best in round robin. If that one is
-        overloaded, a more distant follower may come first. Those that have been overtaken come last."""
+        and no further away than the best, otherwise one of the best in round robin. If the first node is
+        overloaded, a more distant follower may take its place. Nodes that have recently lost a hedged read to
+        another node come last."""
         ranks = self.ranks()
         if not (best := _best(ranks)):
             return []

@@ -10,7 +10,7 @@ from raftd.shared.pb.table_pb2 import TableAlarms
 class NodeView:
     """The last reported state of the node at one address. `live` is True while its stream is open. `heard_at`
     is the time of the last update, on Trio's clock. `led_term` is the last term in which the node reported
-    itself as leader. `alarms` is None if its release does not report them."""
+    itself as leader. `alarms` is None if the node's last update had no alarms field."""
 
     address: str
     member_id: int = 0
@@ -31,9 +31,11 @@ class NodeView:
     is_path_broken: bool = False
     """True if its updates arrive, but calls do not get through."""
     lag_s: float = 0.0
-    """At its last update: for how long another node had already applied its next entry."""
+    """How far the node was behind at its last update: the time since another node applied the first entry
+    that this node lacked."""
     avoided_until: float = -math.inf
-    """It gets reads only as a last resort until then, because another node has overtaken it."""
+    """Until this time, the node gets reads only as a last resort, because another node has answered a hedged
+    read first."""
     was_usable: bool = False
     round_trip_s: float | None = None
     """From this proxy; None until it has been measured."""

@@ -33,9 +33,10 @@ class SeenClusters:
     """Which clusters a proxy has seen, where and when."""
 
     abandoned: tuple[int, ...] = ()
-    """The clusters that it has served before, the most recent first."""
+    """The ids of the clusters that the proxy has served before, the most recent first."""
     found_at: str = ""
-    """The address at which it found the current cluster as a successor, until a watch of it has ended."""
+    """The address at which the proxy found the current cluster as a successor. It is cleared when a watch of
+    that address ends."""
     foreign: dict[str, ForeignMember] = field(default_factory=dict)
     """The other cluster that last answered at each address."""
     led_at: float = 0.0
@@ -83,9 +84,10 @@ def seen_clusters_after(replaced: ServedCluster, found_at: str, led_at: float) -
 
 
 def _may_show_successor(served: ServedCluster, address: str, update: TableUpdate) -> bool:
-    """True for an endpoint, which the operator has chosen. An address that a member advertises may lead
-    anywhere from here, even to a copy of the served cluster. So it counts only if a member has answered
-    there, and never for an unrelated cluster."""
+    """True if a foreign cluster at this address may count as a successor. Any endpoint qualifies, because the
+    operator has chosen it. An advertised address may lead anywhere from this machine, even to a clone of the
+    served cluster. It qualifies only if a member has answered there before, and never for an unrelated
+    cluster."""
     return address in served.endpoints or (address in served.views and _is_related(served, update))
 
 
@@ -112,8 +114,8 @@ def _is_successor(served: ServedCluster, address: str, update: TableUpdate) -> b
 
 
 def _lacks_users(served: ServedCluster, update: TableUpdate) -> bool:
-    """True if the foreign cluster is unrelated, and would let every client do everything although the served
-    one has users."""
+    """True if the foreign cluster is unrelated and has no authentication, although the served cluster has.
+    Switching to it would let every client do everything."""
     return served.has_users and not update.policy and not _is_related(served, update)
 
 
@@ -126,26 +128,27 @@ def _is_related(served: ServedCluster, update: TableUpdate) -> bool:
 
 
 def _is_displaced_by(served: ServedCluster, cluster_id: int) -> bool:
-    """True if that cluster has answered in the place of so many members that the rest are no majority. The
-    served cluster is then gone, and not merely away."""
+    """True if the cluster `cluster_id` has answered at the addresses of so many members that the remaining
+    members are not a majority. The served cluster is then gone for good, and not just unreachable."""
     taken = {
         address for address, seen in served.seen_clusters.foreign.items() if seen.cluster_id == cluster_id
     }
     members = [member for member in served.members if member.client_urls]
-    displaced = [member for member in members if _places_of(served, member) & taken]
+    displaced = [member for member in members if _addresses_of(served, member) & taken]
     return bool(displaced) and 2 * len(displaced) >= len(members)
 
 
-def _places_of(served: ServedCluster, member: TableMember) -> set[str]:
-    """Return the member's addresses. If it has answered only elsewhere, as through a tunnel, those that it
-    advertises may lead anywhere, and count only if they are endpoints."""
+def _addresses_of(served: ServedCluster, member: TableMember) -> set[str]:
+    """Return the member's addresses. If the member has answered only at other addresses than it advertises,
+    as through a tunnel, its advertised addresses may lead anywhere. They then count only if they are
+    endpoints."""
     advertised = {address_of_url(url) for url in member.client_urls}
     answered = {view.address for view in _last_views(served) if view.member_id == member.id}
     return answered | advertised.intersection(served.endpoints) if answered else advertised
 
 
 def _last_views(served: ServedCluster) -> list[NodeView]:
-    """Return the views without those of the addresses that their nodes have left for others."""
+    """Return the views, leaving out each address that its node has since left for another address."""
     views = served.views.values()
     return [
         view

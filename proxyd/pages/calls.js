@@ -1,7 +1,7 @@
-// Calls, by etcd's JSON API. A failure is an Error with gRPC's `code`, and perhaps the reply's `outcome` and `reason`.
+// Calls etcd's JSON API. A failed call throws an Error with gRPC's `code`, and the reply's `outcome` and `reason` if it has them.
 
-const CALL_MS = 30_000;  // a proxy that runs gives up sooner
-const USER_EMPTY = "etcdserver: user name is empty";  // etcd's errors have no reason: the text is part of its protocol.
+const CALL_MS = 30_000;  // longer than a running proxy's own timeout
+const USER_EMPTY = "etcdserver: user name is empty";  // etcd's errors have no `reason`, so they are recognized by their text
 const OVER_GRPC_LIMIT = "grpc: received message larger than max";
 const DEADLINE_EXCEEDED = 4, PERMISSION_DENIED = 7, OUT_OF_RANGE = 11, NOT_SERVED = 12, UNAVAILABLE = 14, UNAUTHENTICATED = 16;
 
@@ -20,7 +20,7 @@ async function ask(path, body, signal) {
   if (response.ok) return response;
   const { code, message } = await response.json().catch(() => ({}));
   if (response.status === 404 && !code) throw failure("Keys are not served at this address. Open /keys on the proxy's client address (--listen-addr).", { code: NOT_SERVED });
-  if (!code) throw failure(`the proxy is not responding (HTTP ${response.status})`, { code: UNAVAILABLE });  // a balancer speaks for it
+  if (!code) throw failure(`the proxy is not responding (HTTP ${response.status})`, { code: UNAVAILABLE });  // a load balancer has answered instead
   // A request far over the limit is refused by the node's gRPC layer, which reports no outcome.
   if (message?.startsWith(OVER_GRPC_LIMIT)) throw failure("request is too large", { code, outcome: "not-done" });
   throw failure(message, { code, outcome: response.headers.get("outcome"), reason: response.headers.get("raftd-reason")?.split("?")[0] });
@@ -46,7 +46,8 @@ function wantsUser(error) {
   return (error.code === UNAUTHENTICATED && !isAboutCertificate(error)) || error.message === USER_EMPTY;
 }
 
-function reasonOf(error) {  // in plain words, to follow a colon
+// Describes an error in plain words that can follow a colon.
+function reasonOf(error) {
   if (wantsUser(error)) return "you are not logged in";
   if (error.code === PERMISSION_DENIED && !isAboutCertificate(error)) return "you do not have permission to do this";
   return error.message.replace(/^(etcdserver: |mvcc: |proxyd: )+|\.$/g, "").replace(/^no leader$/, "the cluster has no leader");

@@ -1,16 +1,17 @@
-// Elements and dialogs. All text is set as text.
+// Creates elements and dialogs. Strings are always inserted as text, never as HTML.
 
 const $ = (id) => document.getElementById(id);
 
-function byteSize(bytes) {  // as clientctl writes it
+// Formats a size in the same way as clientctl.
+function byteSize(bytes) {
   const power = Math.min(Math.floor(Math.log10(Math.max(bytes, 1)) / 3), 4), value = bytes / 1000 ** power;
   return `${value.toFixed(power && value < 10 ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 }
 
 function make(kind, properties = {}, ...children) {
-  const made = Object.assign(document.createElement(kind), properties);
-  made.append(...children);
-  return made;
+  const element = Object.assign(document.createElement(kind), properties);
+  element.append(...children);
+  return element;
 }
 
 function ago(ms) {
@@ -19,10 +20,11 @@ function ago(ms) {
 }
 
 function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text;  // a change drops a selection, and a screen reader reads it
+  if (element.textContent !== text) element.textContent = text;  // assigning clears a selection, and makes a screen reader repeat the text
 }
 
-// Resolves when the dialog is closed. Its button calls `act` with a function that shows a note; `act` returns true to close it.
+// Opens a dialog, and resolves when it is closed. The dialog's main button calls `act` with a function that shows a note in the
+// dialog. If `act` returns true, the dialog closes.
 function openDialog({ title, parts, verb, act, isDestructive = false, hasText = () => false }) {
   const note = make("p", { role: "alert" });
   const submit = make("button", { textContent: verb, className: isDestructive ? "confirm destructive" : "confirm" });
@@ -32,7 +34,7 @@ function openDialog({ title, parts, verb, act, isDestructive = false, hasText = 
   const dialog = make("dialog", { ariaLabel: form.firstChild.textContent }, form);
   function setBusy(isBusy) {
     submit.disabled = content.disabled = isBusy;
-    cancel.textContent = isBusy ? "Close" : "Cancel";  // what was sent cannot be called back
+    cancel.textContent = isBusy ? "Close" : "Cancel";  // a request that was sent cannot be cancelled
   }
   dialog.onkeydown = (event) => {
     if (event.key === "Escape" && hasText() && !confirm("Discard what you have typed?")) event.preventDefault();

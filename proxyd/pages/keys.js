@@ -1,14 +1,14 @@
-// The keys page: shows the view that its address names.
+// The keys page: shows the view that the URL's fragment names.
 
 async function mayWrite(key) {
-  // Permissions are checked for both branches, but the second one never runs, because nothing is compared. A put would be
-  // refused when the cluster is out of space, which is just when deleting matters.
+  // Probe with a transaction that changes nothing. Servers check permissions for both branches, but without comparisons the failure
+  // branch never runs. The probe is a delete, because a put is refused when the cluster is out of space, just when deleting matters.
   try {
     await read("kv/txn", { failure: [{ request_delete_range: { key: btoa(key || "\0") } }] });
     return true;
   } catch (error) {
     if (error.name === "AbortError" || isOutage(error)) throw error;
-    return false;  // whatever else is wrong, the first read will tell
+    return false;  // if anything else is wrong, the first read reports it
   }
 }
 
@@ -30,7 +30,8 @@ function addressed(encoded) {
   }
 }
 
-function revisionIn(text) {  // empty for the present, which etcd calls revision 0
+// Validates a revision from the URL. Returns an empty string for the latest revision, which etcd calls 0.
+function revisionIn(text) {
   if (!/^\d{0,18}$/.test(text)) throw new Error("The revision in this URL must be a number.");
   return text.replace(/^0+/, "");
 }
@@ -45,13 +46,13 @@ async function showAddressed() {
   if (revision || separator !== "/") $("options").open = true;
   await untilAnswered(() => learnAccess(bytes));
   const key = () => showKey(bytes, revision), folder = () => showFolder(bytes, revision);
-  // Somebody who may not read a folder may still read the key of that name.
+  // A user without permission for a folder may still have permission for the key of the same name.
   const views = end ? [() => showRange(bytes, end, revision)] : asked.has("key") ? [key] : bytes ? [folder, key] : [folder];
   for (const view of [...views, () => showPermitted(bytes, revision)]) {
     try {
       return await view();
     } catch (error) {
-      if (error.name !== "AbortError") leaveView();  // nothing would keep it current
+      if (error.name !== "AbortError") leaveView();  // the failed view is no longer refreshed, so remove it
       if (error.code !== PERMISSION_DENIED) throw error;
       if (!hasUsers) await untilAnswered(() => learnAccess(bytes));  // authentication may have been enabled since
     }
@@ -63,7 +64,7 @@ function show() {
   resumesFocus = false;
   leaveView();
   say("");
-  attempt(showAddressed);  // continues while the view is there
+  attempt(showAddressed);  // runs until the view is left
 }
 
 $("search").addEventListener("submit", (event) => {

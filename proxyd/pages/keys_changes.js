@@ -1,22 +1,26 @@
-// Changes of one key. Each ends as done, not done or unknown, and is refused if the key has been modified in the meantime.
+// Edits or deletes one key. The outcome of a change is done, refused or unknown. A change is refused if the key has been modified
+// since the page read it.
 //
-// A browser sends a request again by itself if its connection breaks, and the reply is about the last copy only. So unless
-// that reports success, the page consults the key's history. The history can prove that the change was not made. It cannot prove
-// the opposite, because another client may have made the same change.
+// A browser resends a request by itself if its connection breaks, and the reply describes only the last copy of the request. So
+// unless the reply reports success, the page consults the key's history. The history can prove that the change was not made. It
+// cannot prove the opposite, because another client may have made the same change.
 
 const DONE = "done", REFUSED = "refused", UNKNOWN = "unknown";
 const REFUSED_CODES = [3, 5, 7, 9, 11, 12, 16];  // gRPC's codes for a request that is invalid or forbidden
 const TOO_MANY_REQUESTS = "etcdserver: too many requests";
 const LOGGED_OUT = "You are not logged in. Try again to log in and continue.";
 
-let resumesFocus = false;  // the view is being drawn again after a change, which has removed the button that had the focus
+let resumesFocus = false;  // true while the view is redrawn after a change, which removes the focused button
 
-function outcomeOf(error) {  // REFUSED if no earlier copy of the request can still take effect
+// Returns REFUSED only if no earlier copy of the request can still take effect, and UNKNOWN otherwise.
+function outcomeOf(error) {
   if (isOutage(error) || error.message === TOO_MANY_REQUESTS) return UNKNOWN;
   return (error.outcome ? error.outcome === "not-done" : REFUSED_CODES.includes(error.code)) ? REFUSED : UNKNOWN;
 }
 
-async function change(path, request) {  // it outlasts the view, because its outcome must be told
+// Sends a write, asking the user to log in if necessary. Unlike a read, a write is not aborted when the view is left, because its
+// outcome must be reported.
+async function change(path, request) {
   for (;;) {
     try {
       return { outcome: DONE, reply: await call(path, request) };
@@ -33,8 +37,8 @@ function changeIfUnchanged(key, revision, operation) {
   return change("kv/txn", { compare: [{ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision: revision }], success: [operation] });
 }
 
-// A dialog whose notes stay on the page when it is closed. `act` returns the last message if it is over, and may first call
-// its second argument with the address of the view that is to follow.
+// Opens a dialog whose notes stay on the page after it is closed. To close the dialog, `act` returns a final message. Before that,
+// `act` may call its second argument with the URL fragment of the view to show next.
 function changeDialog({ act, ...options }) {
   const opened = location.hash;
   return openDialog({ ...options, async act(note) {
@@ -57,7 +61,8 @@ function changeDialog({ act, ...options }) {
   } });
 }
 
-async function readAgain(key, tell, doubt) {  // returns the key as it is now
+// Shows `doubt`, and returns the current version of the key.
+async function readAgain(key, tell, doubt) {
   tell(`${doubt} Reading the key again …`);
   return (await untilAnswered(() => range(key, ""))).pairs[0];
 }
@@ -67,7 +72,7 @@ function doubtOf(what, { outcome, error }) {
   return outcome === REFUSED ? `This was refused: ${reasonOf(error)}.` : `It is not known whether this was ${what}: ${reasonOf(error)}.`;
 }
 
-// The change that has replaced a version of a key, with `isDeleted`; null if it is compacted.
+// Returns the change that replaced this version of a key, with an `isDeleted` field. Returns null if the history is compacted.
 async function successorOf({ key, mod_revision: revision }) {
   let found = null;
   const isWhole = await replay(key, "", Number(revision) + 1, (pair, isDeleted) => {
@@ -77,7 +82,8 @@ async function successorOf({ key, mod_revision: revision }) {
   return isWhole ? found : null;
 }
 
-// Whether a put that `isLikeOurs` has replaced the version `base`, or else has created the key after `absentAt`; null if that is compacted.
+// Returns whether our put may have been applied: whether a put for which `isLikeOurs` is true replaced the version `base`, or,
+// without a `base`, created the key after the revision `absentAt`. Returns null if that part of the history is compacted.
 async function mayBeSaved(key, base, absentAt, isLikeOurs) {
   if (base) {
     const next = await successorOf(base);
@@ -88,7 +94,8 @@ async function mayBeSaved(key, base, absentAt, isLikeOurs) {
   return isFound || (isWhole ? false : null);
 }
 
-function unchangedNow() {  // the write may yet take effect
+// The message includes the time, because the write may still take effect later.
+function unchangedNow() {
   return `The key was still unchanged at ${new Date().toLocaleTimeString()}.`;
 }
 
@@ -102,15 +109,18 @@ function whyNotEditable(value) {
   return text.split(/\r\n|\r|\n/).join(lineEndOf(text)) === text ? "" : "A browser would change this value's line endings";
 }
 
-function escapesNote(name) {  // a backslash in a typed name may not be meant as an escape
+// Explains the escapes in a typed name, because the user may have meant a literal backslash.
+function escapesNote(name) {
   const meanings = { "\\t": "a tab", "\\n": "a line feed", "\\r": "a carriage return" };
   const escapes = new Set(name.split(ESCAPE).filter((part, at) => at % 2 && part !== "\\\\"));
-  const told = [...escapes].map((it) => `${it} stands for ${meanings[it] ?? (it[1] === "x" ? "one byte" : "one character")}`);
+  const told = [...escapes].map((escape) => `${escape} stands for ${meanings[escape] ?? (escape[1] === "x" ? "one byte" : "one character")}`);
   return told.length ? `In this name, ${told.join(", and ")}. For a backslash, type two.` : "";
 }
 
-// Tries to save a draft once. Its `base` is the version to replace, `leases` are those that it was ever sent with, and `absentAt`
-// has a revision before the first attempt, for each new key. Returns the last message if it is over.
+// Makes one attempt to save a draft. Returns a final message if the dialog can close. The draft has:
+// - `base`: the version of the key that it replaces
+// - `leases`: the leases of all attempts so far
+// - `absentAt`: for each new key, a revision from before the first attempt
 async function save(draft, key, value, ttl, tell) {
   const { base, leases, absentAt } = draft, revision = base?.mod_revision ?? "0";
   tell("Saving …");
@@ -130,9 +140,9 @@ async function save(draft, key, value, ttl, tell) {
   const isUnchanged = (present?.mod_revision ?? "0") === revision, isThere = present && !isUnchanged && isLikeOurs(present);
   const isPossible = isThere || (base && isUnchanged ? false : await mayBeSaved(key, base, absentAt.get(key), isLikeOurs));
   const mayYetBe = result.outcome === UNKNOWN && isUnchanged && !isPossible;
-  if (grant && !mayYetBe && present?.lease !== lease) await change("lease/revoke", { ID: lease });  // if that fails, it expires
+  if (grant && !mayYetBe && present?.lease !== lease) await change("lease/revoke", { ID: lease });  // if this fails, the lease expires anyway
   if (isThere) return "The key has this value now.";
-  // No other client knows a lease that this dialog was granted.
+  // No other client knows the leases that this dialog was granted, so a matching put with such a lease must have been ours.
   if (isPossible && !base && !leases.has(undefined)) return `Saved, but this key has been ${present ? "written" : "deleted"} since.`;
   if (mayYetBe) return tell(`${doubt} ${unchangedNow()} It is safe to save again.`);
   const unknown = `It is not known whether this was saved: ${isPossible ? "the key has had this value, perhaps from another client" : "the history has been compacted"}. Also,`;

@@ -1,12 +1,13 @@
 // The list of what was deleted in a folder.
 
-function sharedFolder(one, other, prefix) {  // the innermost that has both, but at least the prefix
+// Returns the innermost folder that contains both keys, or `prefix` if that is longer.
+function sharedFolder(one, other, prefix) {
   const folder = folderOf(one.slice(0, sameCharacters(one, other)));
   return folder.length > prefix.length ? folder : prefix;
 }
 
 async function showDeleted(prefix, container) {
-  // A row for each revision that has deleted something, with the folder that had all of it.
+  // There is a row for each revision that deleted keys. The row names the innermost folder that contained all those keys.
   const rows = make("tbody"), state = make("p", { className: "muted", textContent: "Reading the history …" });
   const deletions = new Map(), times = new Map();
   let drawing = 0;
@@ -23,9 +24,10 @@ async function showDeleted(prefix, container) {
       if (mayChange) details.append(" ", button("Restore", () => restore(folder, isOne ? "" : endOf(folder), before, true)));
       return make("tr", {}, make("td", {}, link), details);
     }));
-    askTimes().catch(() => {});  // the list is of use without them
+    askTimes().catch(() => {});  // the list is useful even without the times
   }
-  async function askTimes() {  // the nodes remember when they first saw each revision
+  // Fetches the time of each revision. The nodes remember when they first saw a revision.
+  async function askTimes() {
     const revisions = [...deletions.keys()].filter((revision) => !times.has(revision));
     for (const revision of times.keys()) if (!deletions.has(revision)) times.delete(revision);
     if (!revisions.length) return;

@@ -2,7 +2,7 @@
 
 const DIFFERENCE_LINES = 2000;
 const DIFFERENCE_LINES_SHOWN = 10_000;
-const CONTEXT_CHARACTERS = 80;  // of a very long line, before its first difference
+const CONTEXT_CHARACTERS = 80;  // how much of a very long line is shown before its first difference
 
 function difference(before, after) {
   if (before === after) return make("p", { className: "muted", textContent: "No difference" });
@@ -32,19 +32,22 @@ function difference(before, after) {
   return shown;
 }
 
-function sameCharacters(one, other) {  // how many both begin with
+// Returns the length of the common prefix of two strings.
+function sameCharacters(one, other) {
   let count = 0;
   while (count < Math.min(one.length, other.length) && one[count] === other[count]) count++;
   return count;
 }
 
-function partOf(line, begin) {  // of a long line, from there on
+// Shortens a very long line to the part that starts at `begin`.
+function partOf(line, begin) {
   if (line.length <= VALUE_CHARACTERS) return line;
   const left = line.length - begin - VALUE_CHARACTERS;
   return `${begin ? "… " : ""}${line.slice(begin, begin + VALUE_CHARACTERS)}${left > 0 ? ` … and ${number.format(left)} more characters` : ""}`;
 }
 
-function longestCommon(old, fresh) {  // positions of lines that both have, in order
+// Returns the longest common subsequence of two lists of lines, as pairs of positions.
+function longestCommon(old, fresh) {
   const width = fresh.length + 1;
   const lengths = new Uint32Array((old.length + 1) * width);
   for (let i = old.length - 1; i >= 0; i--) {

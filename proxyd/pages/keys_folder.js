@@ -1,7 +1,7 @@
 // The view of a folder, or of a range of keys.
 
-const PAGE = 100;      // folders and keys that are shown at once, at least
-const SIZE_PAGES = 8;  // of a folder's size, at 16,384 keys each
+const PAGE = 100;      // the minimum number of folders and keys that are shown at once
+const SIZE_PAGES = 8;  // the most calls for measuring a folder's size; each covers 16,384 keys
 
 async function folderPage(prefix, revision, start) {
   const page = await read("keys/folders", { prefix: btoa(prefix), separator: btoa(separator), start: btoa(start), revision: revision || "0" });
@@ -32,7 +32,7 @@ async function folderSize(name) {
 
 function detailsLoader(revision) {
   // Sizes and previews can be costly, so they are fetched one at a time, and only for rows that come into view.
-  const { signal } = leaving, entries = new Map(), dueAt = new Map();  // when rows are to be loaded again
+  const { signal } = leaving, entries = new Map(), dueAt = new Map();  // `dueAt`: when to reload each row
   let queue = Promise.resolve();
   async function fill(row, { name, changed }, askedAt) {
     signal.throwIfAborted();
@@ -42,7 +42,8 @@ function detailsLoader(revision) {
       row.querySelector(".size").textContent = byteSize(pair.value.length);
       row.querySelector(".preview").textContent = previewOf(pair.value);
     } else if (!revision) {
-      // Nothing in a folder's entry shows that its size has changed. One that is costly is measured rarely, and dated.
+      // A folder's entry does not show whether its size has changed, so the size is measured periodically. If measuring is slow,
+      // it is repeated rarely, and the size is shown with the time of the measurement.
       const size = await folderSize(name), pauseMs = REFRESH_TIMES * (Date.now() - askedAt);
       if (row.className === "deleted") return;
       setText(row.querySelector(".size"), size);
@@ -51,10 +52,10 @@ function detailsLoader(revision) {
     }
   }
   const observer = new IntersectionObserver((seen) => {
-    for (const { target: row } of seen.filter((it) => it.isIntersecting)) {
+    for (const { target: row } of seen.filter((change) => change.isIntersecting)) {
       observer.unobserve(row);
       const askedAt = Date.now();
-      queue = queue.then(() => fill(row, entries.get(row), askedAt)).catch((error) => isOutage(error) && dueAt.set(row, 0));  // the list reports it
+      queue = queue.then(() => fill(row, entries.get(row), askedAt)).catch((error) => isOutage(error) && dueAt.set(row, 0));  // the list itself reports outages
     }
   });
   signal.addEventListener("abort", () => observer.disconnect());
@@ -69,7 +70,8 @@ function detailsLoader(revision) {
   };
 }
 
-// The rows of all entries before `boundary`, or of all if that is empty. `readPage` returns the entries from a name on.
+// Creates the list of a folder's entries. `readPage(name)` returns a page of entries that starts at `name`. The list has a row for
+// each entry before `boundary`, or for every entry if `boundary` is empty.
 function listOf(prefix, revision, readPage) {
   const rows = make("tbody"), shown = new Map(), details = detailsLoader(revision);
   const state = make("p", { className: "muted", textContent: "Looking …" });
@@ -79,10 +81,11 @@ function listOf(prefix, revision, readPage) {
     await untilAnswered(() => inTurn(add)).finally(() => { more.disabled = false; });
     (last?.nextSibling ?? rows.lastChild)?.querySelector("a").focus({ preventScroll: true });
   });
-  rows.onclick = () => history.replaceState({ rows: shown.size, scrollY }, "");  // for the way back
+  rows.onclick = () => history.replaceState({ rows: shown.size, scrollY }, "");  // lets the Back button restore the position
   const rest = make("p", { className: "muted", hidden: true }, "There are more keys. ", more);
   let [boundary, isBegun, turn] = ["", false, Promise.resolve()];
-  function inTurn(work) {  // both kinds of read move the boundary
+  // Runs `add` and `compare` one at a time, because both move `boundary`.
+  function inTurn(work) {
     turn = turn.catch(() => {}).then(work);
     return turn;
   }
@@ -94,7 +97,8 @@ function listOf(prefix, revision, readPage) {
     shown.set(entry.name, rows.insertBefore(row, before));
     return row;
   }
-  function mark(row, kind, text) {  // true if the row has changed
+  // Sets a row's class and its last cell. Returns true if the row has changed.
+  function mark(row, kind, text) {
     if (row.lastChild.textContent === text) return false;
     row.className = kind;
     row.lastChild.textContent = text;
@@ -123,7 +127,7 @@ function listOf(prefix, revision, readPage) {
       const page = await readPage(end);
       for (const entry of page.entries) present.set(entry.name, entry);
       end = page.next;
-    } while (end && isBefore(end, boundary) && present.size < shown.size + PAGE);  // a bulk load may have come in between
+    } while (end && isBefore(end, boundary) && present.size < shown.size + PAGE);  // a bulk load may have added many keys
     const hasMore = end || [...present.keys()].some((name) => !isBefore(name, boundary));
     if (hasMore && (!end || !isBefore(end, boundary))) end = boundary;
     let below = null;
@@ -174,7 +178,8 @@ function showRange(first, end, revision) {
   return keepListed(list, revision);
 }
 
-function covers(ranges, first, end) {  // whether the ranges together have all these keys; an end is as in etcd's requests
+// Returns whether `ranges` together include all keys from `first` to `end`. Ends are like `range_end` in etcd's requests.
+function covers(ranges, first, end) {
   let next = first || "\0";
   for (const range of ranges.toSorted((one, other) => (one.name < other.name ? -1 : 1))) {
     if (range.name > next) break;
@@ -185,10 +190,11 @@ function covers(ranges, first, end) {  // whether the ranges together have all t
   return end !== "\0" && next >= (end || `${first}\0`);
 }
 
-async function showPermitted(bytes, revision) {  // instead of keys that the person may not read
+// Lists the keys that the user may read. This is shown instead of a view for which the user lacks permission.
+async function showPermitted(bytes, revision) {
   const note = make("p", {}, "You do not have permission to read all of this.");
   $("shown").replaceChildren(pathOf(bytes, revision), note);
-  if (!token) {  // a certificate tells the proxy who it is, and not this page
+  if (!token) {  // the user is identified by a certificate, whose name this page cannot see
     note.append(" Enter a folder or a key that you have access to.");
     return;
   }
@@ -197,7 +203,7 @@ async function showPermitted(bytes, revision) {  // instead of keys that the per
     return (await Promise.all(roles.map((role) => read("auth/role/get", { role })))).flatMap(({ perm = [] }) => perm);
   });
   const ranges = permissions.map(({ permType: kind = "READ", key = "", range_end: end = "" }) => ({ kind, name: atob(key), end: atob(end) }));
-  const readable = new Map(ranges.filter(({ kind }) => kind !== "WRITE").map((it) => [JSON.stringify([it.name, it.end]), it]));
+  const readable = new Map(ranges.filter(({ kind }) => kind !== "WRITE").map((permitted) => [JSON.stringify([permitted.name, permitted.end]), permitted]));
   const rows = [...readable.values()].map(({ name, end }) => {
     const isRange = end && end !== endOf(name), isWritable = covers(ranges.filter(({ kind }) => kind !== "READ"), name, end);
     const link = make("a", { href: linkTo(end ? "in" : "key", name, revision, isRange ? end : "") }, ...(isRange ? rangeName(name, end) : [nameView(name)]));

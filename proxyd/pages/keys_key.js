@@ -8,7 +8,8 @@ function factsOf(pair, lease) {
   return Object.entries(details).map(([name, text]) => make("div", {}, make("dt", { textContent: name }), make("dd", {}, text)));
 }
 
-function leaseClock() {  // counts down between two looks at the lease, which may have been renewed
+// Shows the remaining time of a lease. It counts down between calls of `look`, which reads the TTL again in case of a renewal.
+function leaseClock() {
   const view = make("span");
   let [id, endsAt] = ["", null];
   const tick = () => id && setText(view, `${id}, ${endsAt === null ? "ended" : `${Math.max(0, Math.round((endsAt - Date.now()) / 1000))} s left`}`);
@@ -22,8 +23,8 @@ function leaseClock() {  // counts down between two looks at the lease, which ma
   return { view, look };
 }
 
-// Returns a function that shows the buttons for a version of the key. They are replaced only if other ones are needed, because
-// that loses the focus, and a click that is in progress.
+// Returns a function that shows the buttons for a version of the key. The buttons are replaced only if different ones are needed,
+// because replacing a button loses the focus, and any click that is in progress.
 function actionsIn(view, key, revision) {
   let [pair, shownKind] = [null, null];
   function actions(readOnlyReason) {
@@ -81,7 +82,7 @@ async function showKey(key, revision) {
       setText(news, `This key was ${isDeleted ? "deleted" : "changed"} at revision ${number.format(change.mod_revision)}, while this page was open.`);
       wake();
     }
-    if (isDeleted && last === null) return;  // it was not there before
+    if (isDeleted && last === null) return;  // a deletion with no earlier version to show
     past.prepend(versionOf(key, change, isDeleted, last, shownAt));
     last = isDeleted ? null : change.value;
     state.hidden = true;

@@ -1,6 +1,7 @@
-// Reads and watches. They end with the view.
+// Reads and watches. They are aborted when the view is left.
 
-function endOf(prefix) {  // the first key after all that begin so
+// Returns the first key after all keys with this prefix.
+function endOf(prefix) {
   const kept = prefix.replace(/\xff+$/, "");
   return kept ? kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1) : "\0";
 }
@@ -15,17 +16,18 @@ async function range(key, end, options = {}) {
   return { pairs, more: Boolean(found.more), count: Number(found.count || 0), revision: Number(found.header.revision) };
 }
 
+// Watches a key or a range until the view is left. Calls `take` with each event, past and new, and `caughtUp` after the past events.
+// If the history is compacted, calls `compacted` with the oldest remaining revision. For a single key, `take` then also gets the
+// key's state at that revision.
 async function follow(key, end, filters, take, caughtUp, compacted, { since = 1, signal = leaving.signal } = {}) {
-  // Calls `take` with each event there is, for as long as the view is there, and `caughtUp` after those of the past.
-  // `compacted` receives the first revision that has any. For one key, `take` has what it was then, too.
   for (let pauseMs = 0; ;) {
     signal.throwIfAborted();
     await visibleAfter(pauseMs);
     pauseMs = PAUSE_MS;
-    // A browser has few connections for all its tabs: a hidden one keeps none.
+    // A browser shares a few connections among all its tabs, so a hidden tab closes its watch.
     const watch = new AbortController();
     document.addEventListener("visibilitychange", () => { if (document.hidden) watch.abort(); }, { signal: watch.signal });
-    connection.addEventListener("back", () => watch.abort(), { signal: watch.signal });  // its connection may be dead
+    connection.addEventListener("back", () => watch.abort(), { signal: watch.signal });  // after an outage, the watch's connection may be dead
     try {
       const create = { key: btoa(key), range_end: btoa(end), start_revision: String(since), filters };
       // The second request is answered when all events have been sent.
@@ -33,9 +35,9 @@ async function follow(key, end, filters, take, caughtUp, compacted, { since = 1,
       for await (const { result, error } of linesOf(await ask("watch", body, AbortSignal.any([signal, watch.signal])))) {
         if (error) throw failure(error.message, { code: error.code });
         if (result.compact_revision) {
-          // This watch has ended, and its answer has not. The next one begins after the compaction.
+          // The watch has ended, although its HTTP response is still open. Start a new watch after the compacted revisions.
           const oldest = Number(result.compact_revision);
-          if (oldest < since) { since = oldest; break; }  // a cluster that was restored, and is not so far yet
+          if (oldest < since) { since = oldest; break; }  // the cluster was restored, and has not reached `since` yet
           if (!end) {
             const { pairs: [pair] } = await range(key, end, { revision: String(oldest) });
             if (!pair || Number(pair.mod_revision) >= since) take(pair || { key, mod_revision: oldest }, !pair, oldest);
@@ -54,7 +56,7 @@ async function follow(key, end, filters, take, caughtUp, compacted, { since = 1,
       }
     } catch (error) {
       signal.throwIfAborted();
-      // Another compaction may be faster than the look at the last one.
+      // OUT_OF_RANGE means that another compaction overtook the read of the oldest revision above, so try again.
       if (!watch.signal.aborted && !isOutage(error) && error.code !== OUT_OF_RANGE) throw error;
     } finally {
       watch.abort();
@@ -62,7 +64,8 @@ async function follow(key, end, filters, take, caughtUp, compacted, { since = 1,
   }
 }
 
-// Calls `take` with the events from `since` up to now, or until it returns true. Returns false if a compaction has hidden some.
+// Calls `take` with each event from `since` up to now, and stops early if `take` returns true. Returns false if a compaction has
+// removed some of the events.
 async function replay(key, end, since, take) {
   const over = new AbortController(), signal = AbortSignal.any([leaving.signal, over.signal]);
   let [isWhole, hasTaken] = [true, false];
@@ -70,7 +73,7 @@ async function replay(key, end, since, take) {
     hasTaken = true;
     if (take(...event)) over.abort();
   }
-  // A key whose version at the compaction is older than `since` has lost no event.
+  // A single key has lost no event if its version at the compaction is older than `since`. `follow` has then not called `take`.
   const compacted = () => { isWhole &&= !end && !hasTaken; };
   await follow(key, end, undefined, taking, () => over.abort(), compacted, { since, signal }).catch((error) => {
     if (!over.signal.aborted) throw error;
@@ -78,12 +81,14 @@ async function replay(key, end, since, take) {
   return isWhole;
 }
 
-function refusalOf(reason) {  // etcd cancels a watch with the text of a Go error
+// Converts the reason for a cancelled watch into an Error. As in etcd, the reason is the text of a Go error.
+function refusalOf(reason) {
   const [, name, message = reason] = /^rpc error: code = (\w+) desc = (.*)/s.exec(reason) || [];
   return failure(message, { code: { PermissionDenied: PERMISSION_DENIED, Unauthenticated: UNAUTHENTICATED, Unavailable: UNAVAILABLE }[name] });
 }
 
-async function* linesOf(response) {  // each with JSON
+// Yields each line of a streamed response, parsed as JSON.
+async function* linesOf(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let waiting = "";
   for (;;) {

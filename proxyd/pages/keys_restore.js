@@ -1,10 +1,11 @@
-// Restoring keys to an earlier revision, which takes several transactions if they are many.
+// Restores keys to an earlier revision. Restoring many keys takes several transactions.
 
 const EFFECTS = ["deleted", "changed", "created"];  // the most harmful first
 
 let isComparing = false;  // a second click must not open a second dialog
 
-async function planOf(asked, progress) {  // for each effect, the number of keys and the first of them
+// Finds out what a restore would do. For each effect, the plan has the number of keys, and the names of the first `LISTED` keys.
+async function planOf(asked, progress) {
   const plan = { count: 0, leased: 0, seen: "0", ...Object.fromEntries(EFFECTS.map((effect) => [effect, { count: 0, names: [] }])) };
   for (let key = asked.key; key;) {
     progress(plan.count);
@@ -38,7 +39,9 @@ function planView(plan, revision) {
   });
 }
 
-async function changedAsPlanned(asked, plan) {  // how many keys were next changed as planned, by anybody; null if the history does not tell
+// Returns the number of keys whose first change after the plan was the planned one, whichever client made it. Returns null if the
+// history cannot tell.
+async function changedAsPlanned(asked, plan) {
   const names = new Set(EFFECTS.flatMap((effect) => plan[effect].names)), next = new Map();
   if (names.size < plan.count) return null;
   const isWhole = await replay(atob(asked.key), atob(asked.range_end), Number(plan.seen) + 1, ({ key, value }, isDeleted) => {
@@ -53,7 +56,8 @@ async function changedAsPlanned(asked, plan) {  // how many keys were next chang
   return count;
 }
 
-async function carryOut(asked, plan, tell) {  // returns the last message, unless nothing has happened
+// Executes the plan. Returns the final message, or nothing if the restore was refused without any effect.
+async function carryOut(asked, plan, tell) {
   let [restored, result] = [0, null];
   for (let key = asked.key; key; key = result.reply?.next) {
     tell(`Restoring … ${number.format(restored)} of ${keys(plan.count)}`);

@@ -1,28 +1,31 @@
-// What a value is, and how it is shown.
+// Recognizes the format of a value, and renders the value.
 
 const VALUE_CHARACTERS = 100_000;
-const LAID_OUT_CHARACTERS = 10_000_000;  // JSON that would be longer is shown as it is
+const LAID_OUT_CHARACTERS = 10_000_000;  // if pretty-printed JSON would be longer, it is shown unformatted
 const PREVIEW_CHARACTERS = 200;
 
-function plainTextOf(value) {  // null if it is binary
+// Returns a value as text, or null if it is binary.
+function plainTextOf(value) {
   const text = textOf(value);
   return text === null || /[\0-\x08\x0e-\x1f]/.test(text) ? null : text;
 }
 
-function field(bytes, wanted) {  // one of protobuf's, by its number
+// Returns the length-delimited field with the number `wanted` from a protobuf message, or an empty string.
+function field(bytes, wanted) {
   for (let at = 0; at < bytes.length;) {
-    const [tag, after] = variable(bytes, at);
+    const [tag, after] = varint(bytes, at);
     if ((tag & 7) === 2) {
-      const [size, begin] = variable(bytes, after);
+      const [size, begin] = varint(bytes, after);
       if (tag >> 3 === wanted) return bytes.slice(begin, begin + size);
       at = begin + size;
-    } else if ((tag & 7) === 0) [, at] = variable(bytes, after);
+    } else if ((tag & 7) === 0) [, at] = varint(bytes, after);
     else return "";
   }
   return "";
 }
 
-function variable(bytes, at) {
+// Decodes the protobuf varint that starts at `at`. Returns its value and the position after it.
+function varint(bytes, at) {
   let value = 0;
   for (let shift = 1; ; shift *= 128) {
     const byte = bytes.charCodeAt(at++);
@@ -32,7 +35,8 @@ function variable(bytes, at) {
   }
 }
 
-function formOf(value) {  // its kind, and a function that returns all of it as it is shown
+// Returns the name of the value's format, and a function that returns the whole value as display text.
+function formOf(value) {
   if (value.startsWith("k8s\0")) {
     const [type, object] = [1, 2].map((wanted) => field(value.slice(4), wanted));
     const metadata = field(object, 1);
@@ -46,14 +50,14 @@ function formOf(value) {  // its kind, and a function that returns all of it as 
       const data = JSON.parse(text), metadata = data.metadata || {};
       const kind = data.apiVersion && data.kind && metadata.name ? objectName(data.apiVersion, data.kind, metadata.namespace, metadata.name) : "JSON";
       return [kind, () => laidOut(text)];
-    } catch { /* it only looks like it */ }
+    } catch { /* the value only looks like JSON */ }
   }
   if (/^\s*[-+]?\d+(\.\d+)?([eE][-+]?\d+)?\s*$/.test(text)) return ["number", () => text];
   return [looksLikeYaml(text) ? "YAML" : "text", () => text];
 }
 
 function laidOut(json) {
-  // Only the spaces between its tokens are others: JavaScript would round numbers, and drop a name that is there twice.
+  // Change only the whitespace between tokens. Parsing and serializing would round numbers, and drop duplicate names.
   let shown = "", line = "\n", last = "";
   for (const [token] of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+/g)) {
     const isEnd = token === "]" || token === "}", isFirst = last === "[" || last === "{";
@@ -71,7 +75,8 @@ function objectName(version, kind, space, name) {
   return `Kubernetes: ${version} ${kind} ${space ? `${space}/` : ""}${name}`;
 }
 
-function looksLikeYaml(text) {  // by its first lines: names with colons, or a list
+// Guesses from the first lines: they must be names with colons, or list items.
+function looksLikeYaml(text) {
   const lines = text.slice(0, 2000).split("\n").filter((line) => /^[^\s#]/.test(line));
   return /\n./.test(text) && lines.every((line) => /^(---|- |["'\w][^:]*:( |\r?$))/.test(line)) && lines.some((line) => !line.startsWith("---"));
 }

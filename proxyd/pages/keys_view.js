@@ -1,20 +1,20 @@
 // What all views of the keys page share: links, messages, and staying current.
 
-const PAUSE_MS = 1000;    // before another attempt
+const PAUSE_MS = 1000;    // the pause before a retry
 const OVERDUE_MS = 3000;  // a view whose read takes longer is marked as old
-const REFRESH_MS = 3000;  // between two looks at the keys, which are at least REFRESH_TIMES as long apart as one takes
-const REFRESH_TIMES = 20;
+const REFRESH_MS = 3000;  // the shortest pause between two refreshes
+const REFRESH_TIMES = 20;  // after a slow refresh, the pause is this many times its duration
 const REFRESH_MAX_MS = 30_000;
-const DRAWING_MS = 50;    // what arrives meanwhile is drawn together
-const LISTED = 500;       // versions, deletions, or keys of one kind in a dialog
+const DRAWING_MS = 50;    // events that arrive within this time are drawn together
+const LISTED = 500;       // the most versions, deletions, or keys of one kind that a list shows
 const NOT_ALL = `Only the newest ${LISTED} are shown. clientctl history shows more.`;
 
 const number = new Intl.NumberFormat("en");
-const connection = new EventTarget();  // has the event "back" after an outage
-let leaving = new AbortController();   // ends the reads of the present view
+const connection = new EventTarget();  // dispatches the event "back" when an outage ends
+let leaving = new AbortController();   // aborts the reads of the current view
 let mayChange = false;
 let separator = "/";                   // what the names of folders end with
-let currentAt = null;                  // when the view was last known to be right
+let currentAt = null;                  // when the view was last known to be up to date
 
 function keys(count) {
   return `${number.format(count)} ${count === 1 ? "key" : "keys"}`;
@@ -49,12 +49,14 @@ function pathOf(bytes, revision) {
   return path;
 }
 
-function folderOf(bytes) {  // up to the last separator
+// Returns a key up to and including its last separator.
+function folderOf(bytes) {
   const at = separator ? bytes.lastIndexOf(separator) : -1;
   return at < 0 ? "" : bytes.slice(0, at + separator.length);
 }
 
-function nameIn(prefix, bytes) {  // relative to the prefix's folder, unless nothing would be left
+// Renders a key relative to the folder of `prefix`, or in full if nothing would be left.
+function nameIn(prefix, bytes) {
   return nameView(bytes.slice(folderOf(prefix).length) || bytes);
 }
 
@@ -76,7 +78,8 @@ function showOutage(reason) {
   $("shown").classList.toggle("old", Boolean(reason));
 }
 
-function needUser() {  // the session has ended, or authentication has been enabled
+// Records that a login is needed, because the token has expired or authentication has been enabled.
+function needUser() {
   hasUsers = $("readonly").hidden = true;
   setToken("");
 }
@@ -94,14 +97,16 @@ async function attempt(act) {
   }
 }
 
-async function visibleAfter(pauseMs, waker) {  // or as soon as the person comes back, or the signal `waker` is aborted
+// Waits for `pauseMs`, and for as long as the tab is hidden. Returns early when the tab becomes visible again, or when the optional
+// signal `waker` is aborted.
+async function visibleAfter(pauseMs, waker) {
   const { signal } = leaving;
   do {
     const over = new AbortController();
     await new Promise((resolve) => {
       const timer = document.hidden ? 0 : setTimeout(resolve, waker?.aborted ? DRAWING_MS : pauseMs);
       over.signal.onabort = () => clearTimeout(timer);
-      for (const it of [signal, waker]) it?.addEventListener("abort", resolve, { signal: over.signal });
+      for (const source of [signal, waker]) source?.addEventListener("abort", resolve, { signal: over.signal });
       document.addEventListener("visibilitychange", resolve, { signal: over.signal });
     });
     over.abort();
@@ -109,7 +114,8 @@ async function visibleAfter(pauseMs, waker) {  // or as soon as the person comes
   } while (document.hidden);
 }
 
-async function untilAnswered(look) {  // repeats a read over an outage, which the page shows meanwhile
+// Retries the read `look` during an outage, and shows the outage on the page meanwhile.
+async function untilAnswered(look) {
   const { signal } = leaving;
   for (;;) {
     const overdue = setTimeout(() => signal.aborted || $("outage").textContent || showOutage("there has been no response yet"), OVERDUE_MS);
@@ -130,7 +136,7 @@ async function untilAnswered(look) {  // repeats a read over an outage, which th
   }
 }
 
-// Calls `refresh` now and then, for as long as the view is there. It gets a function that asks for the next call at once.
+// Calls `refresh` periodically until the view is left. `refresh` gets a function with which it can request the next call at once.
 async function keepCurrent(refresh) {
   for (;;) {
     const wake = new AbortController();

@@ -17,7 +17,7 @@ from raftd.shared.tasks.clock import current_time
 
 _REPORT: Final = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 ASK_AGAIN_S: Final = INTERVAL_S
-"""However many pages are open."""
+"""A member is asked at most this often, however many pages are open."""
 ANSWER_S: Final = ATTEMPT_S / 2
 """How long the page waits for a member."""
 
@@ -33,7 +33,7 @@ class MemberReports:
         """Ask the live members that have not been asked lately."""
         live, now = {view.member_id: view for view in self._table.live_nodes()}, current_time()
         # A member that returns may run another release.
-        self._by_member = {member: it for member, it in self._by_member.items() if member in live}
+        self._by_member = {member: report for member, report in self._by_member.items() if member in live}
         self._asked_at = {m: at for m, at in self._asked_at.items() if m in live and now - at < ASK_AGAIN_S}
         async with trio.open_nursery() as asking:
             for member in live.keys() - self._asked_at.keys():
@@ -49,7 +49,8 @@ class MemberReports:
                 table = TableUpdate(
                     member_id=view.member_id, term=view.term, leader=view.leader, alarms=view.alarms
                 )
-                # What a new leader has reported as a follower says nothing about its followers.
+                # A report from before a change of leader is stale: a new leader has reported nothing about
+                # its followers yet.
                 is_valid = last.HasField("node") and last.table.leader == view.leader
                 node = last.node if is_valid else None
                 reports.nodes[view.member_id] = ServerReport(release=last.release, table=table, node=node)

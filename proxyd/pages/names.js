@@ -1,7 +1,8 @@
-// Names of keys. Bytes are strings with one character for each byte. Different bytes get different names, which can be typed.
+// Converts between keys and their displayed names. A key is held as a string with one character per byte. Different keys always get
+// different names, and every name can be typed in.
 
 const NAME_CHARACTERS = 300;
-const UNSEEN = /[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2423\u2800]/u;  // with the sign for a space, and the blank of Braille
+const UNSEEN = /[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2423\u2800]/u;  // includes ␣ and the blank Braille pattern
 const ESCAPE = /(\\(?:x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U00(?:0[0-9a-fA-F]|10)[0-9a-fA-F]{4}|[\\tnr]))/;
 const SHORT_ESCAPES = { "\\": "\\\\", "\t": "\\t", "\n": "\\n", "\r": "\\r" };
 const RTL_WORD = String.raw`(?:[\p{L}&&[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]]\p{M}*)+`;
@@ -10,7 +11,7 @@ const graphemes = new Intl.Segmenter();
 
 function textOf(bytes) {
   try {
-    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(bytes, (it) => it.charCodeAt(0)));
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
   } catch {
     return null;
   }
@@ -36,9 +37,9 @@ function escapedText(text) {
   let name = "";
   for (const { segment } of graphemes.segment(text)) {
     const hasLookalike = segment !== segment.normalize();  // "e" with an accent looks like "é"
-    for (const [at, it] of [...segment].entries()) {
-      const isHidden = (it !== " " && UNSEEN.test(it)) || (hasLookalike && (at > 0 || it !== it.normalize()));
-      name += isHidden || it === "\\" ? escaped(it) : it;
+    for (const [at, character] of [...segment].entries()) {
+      const isHidden = (character !== " " && UNSEEN.test(character)) || (hasLookalike && (at > 0 || character !== character.normalize()));
+      name += isHidden || character === "\\" ? escaped(character) : character;
     }
   }
   return name;
@@ -56,10 +57,11 @@ function nameOf(bytes) {
   return (name + escapedText(text)).replace(/^ +| +$| {2,}/g, (spaces) => "␣".repeat(spaces.length));
 }
 
-function bytesOfName(name) {  // a backslash that begins no escape stands for itself
+// The inverse of `nameOf`. A backslash that begins no escape stands for itself.
+function bytesOfName(name) {
   return name.split(ESCAPE).map((part, at) => {
     if (at % 2 === 0) return bytesOf(part.replaceAll("␣", " "));
-    if (part.length === 2) return Object.keys(SHORT_ESCAPES).find((it) => SHORT_ESCAPES[it] === part);
+    if (part.length === 2) return Object.keys(SHORT_ESCAPES).find((plain) => SHORT_ESCAPES[plain] === part);
     const character = String.fromCodePoint(Number.parseInt(part.slice(2), 16));
     return part[1] === "x" ? character : bytesOf(character);
   }).join("");
@@ -71,11 +73,12 @@ function checksumOf(bytes) {  // FNV-1a
   return (sum >>> 0).toString(16).padStart(8, "0");
 }
 
-function nameView(bytes) {  // a very long name lacks its middle; opened, it is whole in the field for the prefix
+// Renders a key's name. The middle of a very long name is left out; once the key is opened, the search field has the whole name.
+function nameView(bytes) {
   const name = nameOf(bytes), characters = [...name], kept = NAME_CHARACTERS / 6;
   const runs = (text) => text.split(RIGHT_TO_LEFT).map((part, at) => (at % 2 ? make("bdi", { dir: "rtl" }, part) : part));
   const parts = (text) => text.split(ESCAPE).flatMap((part, at) => (at % 2 ? make("span", { className: "escape" }, part) : runs(part)));
-  // A name runs from left to right, except within such words. Otherwise different names could be drawn in the same order.
+  // A name runs from left to right, except within the words of a right-to-left script. Otherwise different names could look alike.
   const view = (...children) => make("bdi", { className: "name" }, ...children);
   if (characters.length <= NAME_CHARACTERS) return view(...parts(name));
   const gap = make("i", { className: "escape" }, ` … ${bytes.length} bytes, checksum ${checksumOf(bytes)} … `);

@@ -1,9 +1,9 @@
-// The status page: what it asks, and what it says.
+// The status page: polls the proxy, and shows the state of the cluster.
 
 const PERIOD_MS = 1000;
 const TIMEOUT_MS = 3000;
 const USAGE_MS = 3000;
-const USAGE_ROWS = 3;       // for each measure
+const USAGE_ROWS = 3;       // the number of top clients and prefixes to request for each measure
 
 const STATES = {
   healthy: ["good", "Healthy"],
@@ -21,9 +21,10 @@ const ALARMS = {
 };
 
 let status = null;
-let pollError = "";  // why the proxy's last answer is missing
+let pollError = "";  // why the last poll failed; empty if it succeeded
 
-function patch(element, ...children) {  // as replaceChildren, but what is the same stays, and so does a selection in it
+// Like `replaceChildren`, but keeps the nodes that have not changed, so that a text selection in them survives.
+function patch(element, ...children) {
   while (element.childNodes.length > children.length) element.lastChild.remove();
   for (const [at, fresh] of children.entries()) {
     const old = element.childNodes[at];
@@ -60,11 +61,11 @@ function judgement() {
 }
 
 function cell(kind, text, below = "") {
-  const made = document.createElement(kind);
-  made.textContent = text;
-  made.role = { th: "rowheader", td: "cell" }[kind] || null;  // as a grid, a table loses its roles
-  if (below) made.append(Object.assign(document.createElement("small"), { textContent: below }));
-  return made;
+  const element = document.createElement(kind);
+  element.textContent = text;
+  element.role = { th: "rowheader", td: "cell" }[kind] || null;  // a table that CSS lays out as a grid loses its implicit roles
+  if (below) element.append(Object.assign(document.createElement("small"), { textContent: below }));
+  return element;
 }
 
 function rowOf(member) {
@@ -86,7 +87,7 @@ function rowOf(member) {
 }
 
 function backupAge(seconds) {
-  // An uploader whose backup cannot be restored reports it as complete up to 1970.
+  // If a backup cannot be restored, its uploader reports that it is complete up to 1970, which gives a huge age.
   return seconds > 1e9 ? "lost" : `${count.format(Math.round(seconds))} s old`;
 }
 
@@ -96,7 +97,7 @@ function showFacts() {
   const facts = {
     "Quorum": quorum.is_electing ? "is electing a leader" : quorum.verdict, "Term": known(term), "Revision": known(revision),
     "Leaders seen": count.format(counters.leader_changes), "Watches": count.format(counters.watches),
-    "Alarms": status.alarms === null ? "unknown" : status.alarms.map((it) => it.alarm).join(" ") || "none",
+    "Alarms": status.alarms === null ? "unknown" : status.alarms.map((raised) => raised.alarm).join(" ") || "none",
     "Backup": typeof status.backup_age_s === "number" ? backupAge(status.backup_age_s) : "none reported",
     "Cluster": cluster_id, "Proxy": `${version}, ${proxy}`,
   };
@@ -201,7 +202,7 @@ async function run() {
 }
 
 const charts = CHARTS.map((options) => new Chart(options));
-setInterval(showState, PERIOD_MS);  // also while an answer takes its time
+setInterval(showState, PERIOD_MS);  // updates the data's age even while a poll is slow
 $("to-status").ariaCurrent = "page";
 $("sign").onclick = async () => {
   if (!await signInOrOut()) return;

@@ -2,8 +2,8 @@
 
 const CHART_MS = 300_000;
 const CHART_MIN_MS = 30_000;
-const LATENCY_MS = 10_000;  // calls of so long make one point of a latency
-const GAP_MS = 5000;        // a line does not bridge a longer silence
+const LATENCY_MS = 10_000;  // each point of a latency chart covers the calls of this period
+const GAP_MS = 5000;        // the line is interrupted if two samples are further apart
 
 const CHARTS = [
   { kind: "reads", title: "Reads per second", unit: rate, value: (now, before) => perSecond("reads", now, before) },
@@ -14,7 +14,7 @@ const CHARTS = [
 
 const count = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const digits = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
-const samples = [];  // of the last minutes, the newest last
+const samples = [];  // the samples of the last CHART_MS, oldest first
 
 function rate(value) {
   return value < 10 ? digits.format(value) : count.format(value);
@@ -114,8 +114,8 @@ class Chart {
     let point = this.points.at(-1);
     this.mark.setAttribute("visibility", this.pointer === null ? "hidden" : "visible");
     if (this.pointer !== null) {
-      const distance = (it) => Math.abs(it.x - 1000 * this.pointer);
-      point = this.points.reduce((best, it) => (distance(it) < distance(best) ? it : best));
+      const distance = (candidate) => Math.abs(candidate.x - 1000 * this.pointer);
+      point = this.points.reduce((best, candidate) => (distance(candidate) < distance(best) ? candidate : best));
       this.mark.setAttribute("x1", point.x);
       this.mark.setAttribute("x2", point.x);
     }

@@ -77,7 +77,8 @@ class StatusPage:
         ]
 
     def _member(self, member: TableMember, reports: Reports, *, has_majority: bool) -> dict[str, Any]:
-        """Without a leader and a majority, no member serves linearizable reads, and the lags are unknown."""
+        """Return one member's row. Without `has_majority`, no member serves linearizable reads and the lags
+        are unknown, so the row leaves both out."""
         table, now = self._proxy.table, current_time()
         view = table.view_of(member.id)
         is_live = view is not None and view.live

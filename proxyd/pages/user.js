@@ -1,4 +1,4 @@
-// The user. The token lasts as long as the tab, on both pages and over reloads; the password is never stored.
+// Logging in and out. The token is kept for as long as the tab is open, for both pages and across reloads. The password is never stored.
 
 let hasUsers = false;
 let { token = "", user = "" } = storedSession();
@@ -24,7 +24,8 @@ function showUser() {
   $("sign").textContent = token ? `Log out ${user}` : "Log in";
 }
 
-async function askUser() {  // false if it is cancelled
+// Shows the login dialog. Returns false if the user cancels it.
+async function askUser() {
   const name = make("input", { value: user, required: true, autocomplete: "username" });
   const password = make("input", { type: "password", autocomplete: "current-password" });
   let isSignedIn = false;
@@ -44,7 +45,8 @@ async function askUser() {  // false if it is cancelled
   return isSignedIn;
 }
 
-async function signInOrOut() {  // false if nothing has changed
+// Returns false if nothing has changed.
+async function signInOrOut() {
   if (!token) return askUser();
   setToken("");
   return true;

@@ -10,9 +10,9 @@ from raftd.shared.tasks.clock import current_time
 def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = None) -> float:
     """Return when to stop waiting, for a caller with this deadline (on Trio's clock; inf for none).
 
-    The result is slightly before the deadline, so that the error still reaches the caller; close to the
-    deadline it is half the remaining time. If no endpoint is a node it is now, because nobody will correct
-    --endpoints within one request.
+    The result is slightly before the deadline, so that the error still reaches the caller; the margin is at
+    most half of the remaining time. If no endpoint is a node, the result is the current time, because nobody
+    will correct --endpoints during one request.
     """
     if now is None:
         now = current_time()

@@ -7,8 +7,8 @@ from raftd.shared.tasks.clock import current_time
 
 
 async def until_users_known(table: LeaderTable, deadline: float) -> None:
-    """Wait until the table shows whether authentication is enabled, or that no endpoint will tell. Raises
-    Status, which clients retry, shortly before the caller's deadline."""
+    """Wait until the table shows whether authentication is enabled, or until all endpoints have refused the
+    proxy. Raises Status, which clients retry, shortly before the caller's deadline."""
     deadline = waiting_deadline(table, deadline)
     while not (table.knows_users or table.no_endpoint):
         if current_time() >= deadline:

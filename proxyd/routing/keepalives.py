@@ -1,6 +1,6 @@
 """Multiplexes all clients' keepalives onto one stream to the leader, and reopens it when the leader changes.
 
-Keepalives are idempotent, so unsent ones for the same lease are coalesced into one request.
+Keepalives are idempotent, so unsent keepalives for the same lease are coalesced into one request.
 `raftd.serving.frontend.keepalive_stream` serves the clients' streams.
 """
 
@@ -63,7 +63,7 @@ class _Renewal:
 
     def __init__(self) -> None:
         self.waiters: deque[tuple[_Waiter, int]] = deque()
-        """Each with the position of this lease among its own."""
+        """Each waiter, with the position of this lease in the waiter's request."""
 
     def is_wanted(self) -> bool:
         """Drop the oldest waiters if they have given up, and return True if any is left."""
@@ -97,8 +97,8 @@ class KeepAlives:
             self._renewal(lease, len(leases)).waiters.append((waiter, position))
 
     def _renewal(self, lease: int, batch: int) -> _Renewal:
-        """Return the unsent renewal of a lease, creating it if necessary. Raises Status if too much is
-        pending, first for the streams that send a large `batch`."""
+        """Return the unsent renewal of a lease, creating it if necessary. Raises Status if too many are
+        pending. A caller with a large `batch` of leases is refused first."""
         renewal = self._unsent.get(lease)
         if renewal is None or not renewal.is_wanted():
             if not has_share(batch, len(self._unsent) + len(self._sent), KEEPALIVES_IN_FLIGHT_MAX):
@@ -157,7 +157,8 @@ class KeepAlives:
         with suppress(StreamEnded, Status):
             while True:
                 self._work = trio.Event()
-                # A renewal in flight may predate a new request, so that one waits and is sent separately.
+                # A renewal in flight may predate a new request, so the new request waits for it, and is sent
+                # separately.
                 leases = [lease for lease in self._unsent if lease not in self._sent]
                 if not leases:
                     await self._work.wait()

@@ -3,8 +3,8 @@
 Linearizable reads are spread over the nearest healthy followers, to leave the leader's time for writes;
 ReadIndex makes them safe on any node (thesis §6.4). The serializable reads of a client connection stick to
 one node, and carry the highest revision that the connection has seen, so that they never go back in time. If
-a node fails or answers UNAVAILABLE, the read is retried elsewhere until its deadline. An
-overdue read goes to another node as well (`raftd.shared.session.hedging`).
+a node fails or answers UNAVAILABLE, the read is retried elsewhere until its deadline. An overdue read is
+*hedged*: it is sent to another node as well (`raftd.shared.session.hedging`).
 
 There is no task per read: `Reads.start` takes callbacks, and `Reads.run` retries the reads that wait for a
 node.
@@ -49,7 +49,7 @@ parsed."""
 WAITING_READS_MAX: Final = OPERATIONS // 4
 """The reads that may wait for a node; further ones are refused."""
 AVOIDED_S: Final = INTERVAL_S
-"""A node that has been overtaken gets no reads for this long."""
+"""A node is avoided for this long after another node has answered a hedged read before it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -104,7 +104,7 @@ class _Batch:
     """True if a node lacks a revision that the client has seen, and has no quorum to get it. The reads then
     fail instead of waiting, once the other nodes that answer have been tried."""
     answer_bytes: int = 0
-    """The average size of their results, if those were dropped once."""
+    """The average size of the results that were dropped for these reads; 0 if none was."""
 
 
 @dataclass(slots=True, eq=False)
@@ -115,7 +115,7 @@ class _Flight:
     unanswered: set[int]
     """The ids of its reads that have no result yet."""
     sent_at: dict[NodeView, float]
-    """The nodes that have it, in the order in which they got it."""
+    """When the batch was sent to each node, in the order of sending."""
 
 
 class Reads:
@@ -135,7 +135,7 @@ class Reads:
         self._waiting_reads = 0
         self._arrived = trio.Event()
         self._flights: dict[_Flight, None] = {}
-        self._gamble: _Flight | None = None
+        self._speculative_hedge: _Flight | None = None
         """The one flight that is hedged although its node is not known to be slow."""
         self._idle = Waiters()
         self._selector = NodeSelector(table, links)
@@ -266,8 +266,8 @@ class Reads:
                     self._hedge(flight, now)
 
     def _hedge(self, flight: _Flight, now: float) -> None:
-        """Send a flight's unanswered reads to one more node. Leaving nodes that are known to be slow is no
-        gamble, so any number of flights may do that."""
+        """Send a flight's unanswered reads to one more node. Only one flight at a time may be hedged on
+        suspicion. There is no limit for flights whose nodes are all known to be slow."""
         reads = [read for read in flight.batch.reads if read.id in flight.unanswered]
         if sum([self._table.is_usable(asked, now) for asked in flight.sent_at]) > 1:
             reads = [read for read in reads if not may_be_costly(read)]
@@ -276,9 +276,9 @@ class Reads:
         if not reads or view is None or flight.batch.reader.has_left or self._is_slow(view, now):
             return
         if not all(self._is_slow(asked, now) for asked in flight.sent_at):
-            if (self._gamble or flight) is not flight:
+            if (self._speculative_hedge or flight) is not flight:
                 return
-            self._gamble = flight
+            self._speculative_hedge = flight
         self._offer(flight, reads, view)
 
     def _is_slow(self, view: NodeView, now: float) -> bool:
@@ -294,8 +294,8 @@ class Reads:
         flight.unanswered.difference_update([result.id for result in results])
         if not flight.unanswered and flight in self._flights:
             del self._flights[flight]
-            if self._gamble is flight:
-                self._gamble = None
+            if self._speculative_hedge is flight:
+                self._speculative_hedge = None
             self._table.hedging.on_answered(current_time() - flight.sent_at[view])
         batch.reader.expected_bytes -= batch.answer_bytes * len(results)
         if batch.reader.has_left:
@@ -308,8 +308,9 @@ class Reads:
     def _first_results(
         self, flight: _Flight, view: NodeView, results: Sequence[ReadResult]
     ) -> list[ReadResult]:
-        """Return the results of a hedged flight that count, and avoid the nodes that they have overtaken. The
-        failures of a hedge do not count: the first node still answers, or fails."""
+        """Return the results of a hedged flight that count, and avoid the nodes that got the flight earlier
+        but have not answered yet. A hedge's failures do not count, because the first node will still answer
+        or fail."""
         earlier = list(itertools.takewhile(lambda asked: asked is not view, flight.sent_at))
         first = [
             result
@@ -327,7 +328,7 @@ class Reads:
         If the reader has no capacity, the results are dropped and their reads held. Reading again later is
         safe and costs the proxy no memory, whereas pausing the node's stream would stall all the clients that
         share it. The revisions are recorded before the client can see them, so that its next serializable
-        read cannot go back behind them.
+        read cannot return older data.
         """
         reader = batch.reader
         if any(result.code != errors.OK for result in results):

@@ -61,7 +61,8 @@ class Nodes:
 
         async def attempt(view: NodeView) -> bytes:
             link = self._endpoints.links[view.address]
-            # A lost node's connection drains for the sake of writes. This call is better repeated elsewhere.
+            # A lost node's connection stays open so that its writes can finish. This call is idempotent, so
+            # it does not wait for that, and is retried at another node.
             with self._table.as_long_as(lambda: view.live or not self._table.live_nodes()):
                 reply: bytes = await link.unary(method, request, deadline, metadata)
                 return reply
@@ -76,8 +77,8 @@ class Nodes:
     async def call_leader(
         self, method: MethodDescriptor, request: bytes, call: Call, *, again: bool
     ) -> bytes:
-        """Make a call to the leader that only the caller's deadline limits. With `again` it is retried at the
-        next leader; otherwise a lost connection is reported to the caller."""
+        """Make a call to the leader that only the caller's deadline limits. With `again`, the call is retried
+        at the next leader; otherwise a lost connection is reported to the caller."""
         while True:
             link = await self.leader_link(call)
             try:
@@ -117,7 +118,7 @@ class Nodes:
         return forwarded(call.identity) if self._forwards else None
 
     def links_to_leader(self) -> list[NodeLink]:
-        """Return the link to the leader, or to the follower that stands in for it, if there is one."""
+        """Return the link to the leader, or to the follower that relays to the leader, if there is one."""
         return [] if self._table.leader is None else self._links(self._leader_first())
 
     def _links(self, views: list[NodeView]) -> list[NodeLink]:

@@ -27,7 +27,15 @@ class _Callers(Reader):
     happens once: when it has its result, continues as a separate call, or is withdrawn.
     """
 
-    __slots__ = ("_calls", "_connections", "_fetch", "_gone", "_is_answered", "_missing", "_on_answered")
+    __slots__ = (
+        "_callers_left",
+        "_calls",
+        "_connections",
+        "_fetch",
+        "_is_answered",
+        "_missing",
+        "_on_answered",
+    )
 
     def __init__(
         self,
@@ -44,7 +52,7 @@ class _Callers(Reader):
         self._fetch = fetch
         self._is_answered = False
         self._missing = len(calls)
-        self._gone = 0
+        self._callers_left = 0
 
     def connection_of(self, read: WaitingRead) -> ConnectionState:
         return self._connections[read.id]
@@ -61,8 +69,8 @@ class _Callers(Reader):
 
     def on_caller_left(self) -> bool:
         """Record that a caller has left. Return True if all have, before any result."""
-        self._gone += 1
-        if self._gone < len(self._calls) or self._is_answered:
+        self._callers_left += 1
+        if self._callers_left < len(self._calls) or self._is_answered:
             return False
         for index in range(len(self._calls)):
             self._release(index)

@@ -20,8 +20,9 @@ ASK_LEADER_S: Final = ATTEMPT_S / 2
 
 
 class Alarms:
-    """Gets the alarms from the leader. With authentication enabled that call needs a user, which the proxy is
-    not. In that case, and without a leader, it uses the alarms that nodes report in their heartbeats."""
+    """Gets the alarms from the leader. With authentication enabled, that call needs a user's credentials,
+    which the proxy does not have. In that case, and without a leader, this class uses the alarms that nodes
+    report in their heartbeats."""
 
     def __init__(self, table: LeaderTable, nodes: Nodes) -> None:
         self._table = table
@@ -36,7 +37,8 @@ class Alarms:
         return [(member, _NAMES.get(alarm, str(alarm))) for member, alarm in raised]
 
     async def _await_report(self) -> list[tuple[int, int]] | None:
-        """A node that has just started reports its leader a moment before the alarms."""
+        """Return the alarms in the leader table. Wait briefly for them, because a node that has just started
+        reports its leader a moment before its alarms."""
         deadline = current_time() + ASK_LEADER_S
         while self._table.has_leader and self._reported() is None and current_time() < deadline:
             await pause(self._table, deadline)

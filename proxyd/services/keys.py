@@ -38,7 +38,7 @@ class _CallersKeys(Keys):
             bytes(await invoke(self._kv.txn, request.SerializeToString(), self._call))
         )
         self.has_written |= reply.succeeded and not all(
-            it.HasField("request_range") for it in request.success
+            operation.HasField("request_range") for operation in request.success
         )
         return reply
 
@@ -107,6 +107,8 @@ class KeysService:
 
 def _changed_keys(found: Differences) -> list[keys_pb2.ChangedKey]:
     return [
-        keys_pb2.ChangedKey(key=each.key, was_there=each.past is not None, is_there=each.present is not None)
-        for each in found.keys
+        keys_pb2.ChangedKey(
+            key=difference.key, was_there=difference.past is not None, is_there=difference.present is not None
+        )
+        for difference in found.keys
     ]

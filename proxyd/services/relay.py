@@ -53,7 +53,7 @@ class Relay:
         self.relayed = self.executed = 0
         self._opened = 0
         self._streams: dict[RelayedStream, str] = {}
-        """Each with its peer."""
+        """The open streams, each with its client's address."""
         self._draining = False
 
     def service(self) -> Service:
@@ -192,7 +192,9 @@ class RelayedStream(SessionFrontend):
             self._replies.add_written(results)
             self._send()
             return
-        executed = sum([it.outcome == Outcome.DEFINITE and it.code == errors.OK for it in results])
+        executed = sum(
+            [result.outcome == Outcome.DEFINITE and result.code == errors.OK for result in results]
+        )
         self._relay.executed += executed
         if session and results[-1].body:
             self._reader.connection.on_replies([results[-1].body])

@@ -27,11 +27,12 @@ _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_na
 
 
 async def finish_compaction(nodes: Nodes, request: bytes, call: Call) -> bytes:
-    """Wait at the leader, because that is whose Status a proxy returns."""
+    """Wait until the leader has finished the compaction. The leader is asked because a proxy's Status reports
+    the leader's size."""
     try:
         return await nodes.call_leader(_USAGE.methods_by_name["FinishCompaction"], request, call, again=True)
     except Status as failed:
-        if failed.code != UNIMPLEMENTED:  # a leader that runs 0.5.0
+        if failed.code != UNIMPLEMENTED:  # a leader that runs 0.5.0 lacks this method
             raise
         return b""
 

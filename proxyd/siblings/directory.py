@@ -30,7 +30,8 @@ TOP: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"].methods_by_name["Top
 
 
 class Siblings:
-    """Without a `directory` there are none. `own_address` is set once this proxyd listens."""
+    """The other proxies that share `directory`; there are none without a directory. `own_address` is set once
+    this proxyd listens."""
 
     def __init__(self, directory: Path | None = None) -> None:
         self.directory = directory

@@ -1,8 +1,9 @@
 """Rebalances the clients after a sibling has started, because a load balancer only distributes new
 connections.
 
-Only connections that are older than that start are handed back, so no connection moves twice for the same
-start, whatever the balancer does.
+A proxy *hands back* a connection by making its client reconnect through the balancer. Only connections that
+are older than the sibling's start are handed back, so no connection moves twice for the same start, whatever
+the balancer does.
 """
 
 import math
@@ -18,9 +19,10 @@ from raftd.shared.tasks.clock import current_time
 
 ROUND_S: Final = 2.0
 QUIET_ROUNDS: Final = 15
-"""Spreading ends after this many rounds with nothing to move. Until then, others' clients may arrive here."""
+"""Spreading ends after this many rounds with nothing to move. Until then, clients that other proxies hand
+back may still arrive here."""
 MOVES_PER_ROUND_MAX: Final = 128
-"""Each costs a TLS handshake."""
+"""Each move costs a TLS handshake."""
 TOLERATED_SHARE: Final = 0.1
 """A proxyd may keep this much more than the average."""
 

@@ -2,7 +2,7 @@
 feed has cached.
 
 Progress responses show how far the watch has got when there are no events. They apply to a whole stream,
-which is why the watch needs its own.
+which is why the watch needs a stream of its own.
 """
 
 import random
@@ -120,7 +120,8 @@ class _CatchUp:
         return WatchRequest(create_request=create)
 
     async def _ask_progress(self, stream: MessageStream, *before: WatchRequest) -> None:
-        """The requests `before` are sent with it, so that they share one read barrier at the node."""
+        """Send a progress request. The requests in `before` are sent in the same batch, so that they share
+        one read barrier at the node."""
         request = WatchRequest()
         request.progress_request.SetInParent()
         self._awaits_progress = True

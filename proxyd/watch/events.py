@@ -63,7 +63,7 @@ class Part:
 
 class EventBatch:
     """Events of one range in revision order, with every revision complete. `parts` are the fragments in which
-    they arrived. Those before the revision `since` are left out."""
+    the events arrived. Events before the revision `since` are left out."""
 
     __slots__ = ("_parts", "first", "last", "size_bytes")
 
@@ -125,8 +125,8 @@ class Fragments:
     def prepare(self, options: Iterable[EventOptions]) -> None:
         """Serialize the last fragment for watches with these options. Otherwise all fragments would be
         serialized in one step, when the batch is delivered."""
-        for each in options:
-            self._parts[-1].encoded(0, each)
+        for watch_options in options:
+            self._parts[-1].encoded(0, watch_options)
 
 
 def is_whole(since: int, compacted_revision: int, *, prev_kv: bool) -> bool:

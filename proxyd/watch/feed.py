@@ -108,8 +108,8 @@ class Kept:
 
 
 class Feed:
-    """One shared range. `members` have been sent everything below `next_revision`, or below their own if that
-    is higher.
+    """One shared range. The watches in `members` have been sent all events below the feed's `next_revision`,
+    or below their own `next_revision` if that is higher.
 
     `_recent` caches all events with first_cached ≤ revision < next_revision, so a watch that starts slightly
     in the past needs no catch-up. `expected` counts the catch-ups that will join this feed.
@@ -173,9 +173,9 @@ class Feed:
     def deliver(self, answer: EventBatch) -> None:
         """Deliver events from a node, skipping duplicates.
 
-        A watch whose client is full leaves the feed, so that it delays no other, and catches up later.
-        `leave` moves a watch up to the feed's `next_revision`, which is why that advances only after the
-        delivery: otherwise such a watch would skip the batch that it could not take.
+        A watch whose client's outbox is full leaves the feed, so that it delays no other watch, and catches
+        up later. `leave` advances a watch to the feed's `next_revision`, so the feed's `next_revision` must
+        advance only after the delivery. Otherwise such a watch would skip the batch that it could not take.
         """
         batch = answer.since(self.next_revision)
         if batch is None:
@@ -194,7 +194,7 @@ class Feed:
                 watch.sink.on_paused(watch)
         batch.forget_encoded()
         self.next_revision = batch.last + 1
-        self._keep(batch)
+        self._add_to_cache(batch)
 
     def _deliver_together(self, batch: EventBatch) -> list[ClientWatch]:
         """Deliver a batch to the plain watches, one stream at a time, where it fits. Return the remaining
@@ -248,7 +248,7 @@ class Feed:
         self._recent_bytes = 0
         self.first_cached = self.next_revision
 
-    def _keep(self, batch: EventBatch) -> None:
+    def _add_to_cache(self, batch: EventBatch) -> None:
         self._recent.append(batch)
         self._recent_bytes += batch.size_bytes
         self._kept.size_bytes += batch.size_bytes

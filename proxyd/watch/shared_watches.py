@@ -118,16 +118,17 @@ class SharedWatches:
         self._seen_revision = max(self._seen_revision, revision)
 
     def refresh_revision(self, done: Callable[[], None]) -> None:
-        """Call `done` when `known_revision` is the store's, at least as of this call. If no leader answers
-        within `ATTEMPT_S`, it may lack a write that was acknowledged just before an election."""
+        """Call `done` once `known_revision` is at least the store's revision at the time of this call. If no
+        leader answers within `ATTEMPT_S`, `done` is called anyway, and `known_revision` may lack a write that
+        was acknowledged just before an election."""
         self._awaiting_lookup.append(done)
         self._is_lookup_wanted.set()
 
     async def _look_up_revisions(self) -> None:
         """Ask a node for the revision, once for all callers of `refresh_revision` that are waiting.
 
-        As with ReadIndex, a caller never joins the lookup in flight: that may have been answered before a
-        write that the caller's client has already seen acknowledged.
+        As with ReadIndex, a caller never joins the lookup in flight, because that lookup may have been
+        answered before a write that the caller's client has already seen acknowledged.
         """
         while True:
             await self._is_lookup_wanted.wait()
@@ -301,8 +302,8 @@ class SharedWatches:
                 await self._ask_once()
 
     async def _wait_for_turn(self) -> None:
-        """Wait until the feeds' periodic progress request is due. Users take turns, so thousands of them cost
-        no more than fifty."""
+        """Wait until the feeds' periodic progress request is due. The users take turns, so thousands of users
+        cause no more requests than fifty would."""
         await trio.sleep(INTERVAL_S)
         if self.is_per_user:
             async with self.common.progress_turn:

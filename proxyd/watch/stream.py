@@ -58,8 +58,8 @@ class WatchStream(WatchFrontend):
         self._outbox = Outbox(self._wake_writer, self._send_at_once, self.backlog)
         self._store_revision = 0
         self._oldest_available = math.inf
-        """What was looked up for the requests that arrived together: the store's revision, and the oldest
-        revision that is not compacted."""
+        """`_store_revision` and `_oldest_available`, a revision that is known not to be compacted, are looked
+        up once for all requests that arrive together."""
         self._catch_up_limit = trio.CapacityLimiter(config.MAX_CATCH_UPS)
         """Keeps this stream's backlog of catch-ups out of the queue that all streams share."""
 

@@ -54,9 +54,10 @@ def should_leave(
     is_in_revision: bool,
     needs_compacted: bool,
 ) -> bool:
-    """Decide whether watches leave a node after another has ranked better for `outranked_s`. That one would
-    start a revision over, and cannot serve compacted history. A revision that fills the link can make any
-    node seem silent for a moment, so it is given up only with the node."""
+    """Decide whether watches leave a node after another has ranked better for `outranked_s`. Moving has two
+    costs: the new node must resend a partly received revision, and it cannot serve compacted history. A very
+    large revision can saturate the link and make any node seem silent for a moment, so the watches stay
+    during a revision unless the node is lost."""
     must_stay = (is_in_revision and is_live) or (needs_compacted and is_merely_slow)
     return outranked_s >= move_delay_s and not must_stay
 
@@ -65,16 +66,17 @@ class Reader(Protocol):
     """Reads watches from a stream to a node."""
 
     move_delay_s: float
-    """For how long another node must rank better before it leaves."""
+    """For how long another node must rank better before the reader leaves its node."""
 
     def is_in_revision(self) -> bool:
-        """True while it waits for further fragments."""
+        """True while the reader waits for further fragments of a revision."""
 
     def survives_compaction(self, revision: int) -> bool:
         """True if a node that has compacted at this revision can resume all its watches in full."""
 
     async def drive(self, stream: MessageStream, is_leaving: Callable[[], bool]) -> None:
-        """Read, and return if `is_leaving` after a last fragment: the next may follow without a pause."""
+        """Read from the stream. After the last fragment of a revision, return if `is_leaving` says so. That
+        may be the only chance to leave, because the next revision's fragments can follow without a pause."""
 
 
 class Sources:
@@ -122,9 +124,9 @@ class Sources:
         return any(view.live and view.heard_at > began_at + timeout_s / 2 for view in survivors)
 
     async def use(self, view: NodeView, reader: Reader, *, wants_large_read: bool = False) -> bool:
-        """Let the reader drive a watch stream to the node until it returns, the stream ends, or it
-        `should_leave`. Return True if the node has died, and not just stopped or stalled. Raises Status for a
-        permanent refusal. For `wants_large_read`, see `ClientWatch`."""
+        """Let the reader drive a watch stream to the node until the reader returns, the stream ends, or
+        `should_leave` says so. Return True if the node has died, and not just stopped or stalled. Raises
+        Status for a permanent refusal. For `wants_large_read`, see `ClientWatch`."""
         link = self._links.get(view.address)
         if link is None:  # it was lost since the node was chosen
             return False
@@ -146,7 +148,8 @@ class Sources:
 
         async def leave_in_time() -> None:
             while not is_leaving():
-                # The table announces a better node, but not the end of a reason to stay.
+                # The table signals when a better node appears, but not when a reason to stay ends. So poll
+                # while this node is outranked.
                 with trio.move_on_after(math.inf if outranked_at == math.inf else RETRY_S):
                     await self._table.wait_change()
             nursery.cancel_scope.cancel()
@@ -207,8 +210,9 @@ class Upstream:
         self._served = 0
         """The number of responses that have advanced a feed."""
         self.move_delay_s = 0.0
-        """It grows while no node advances the feeds: a node that is collecting very many events is slow to
-        respond, and the next one would have to start over. It ends when a node has caught all feeds up."""
+        """See `Reader`. The value grows while no node advances the feeds, because a node that is collecting
+        very many events is slow to respond, and the next node would have to start over. It is reset when a
+        node has caught all feeds up."""
 
     def is_in_revision(self) -> bool:
         return any(fragments.is_incomplete for _, fragments in self._by_id.values())
@@ -231,7 +235,7 @@ class Upstream:
     def renew(self, feed: Feed) -> None:
         """Recreate a feed's watch from its next revision, for example because its options have changed."""
         self._stop(feed)
-        if feed not in self._suspects:  # those are created later, one at a time
+        if feed not in self._suspects:  # suspects are created later, one at a time
             self._to_create[feed] = None
             self._work.set()
 
@@ -363,8 +367,9 @@ class Upstream:
         return None
 
     def _create(self, feed: Feed) -> WatchRequest:
-        # Without a response, a quiet feed would be a suspect whenever its node dies. The progress request
-        # follows in the same message, so that the node needs only one ReadIndex round for both.
+        # Request progress too. Otherwise a feed without events would get no response, and would be a suspect
+        # whenever its node dies. The progress request follows in the same message, so that the node needs
+        # only one ReadIndex round for both.
         self._asked += 1
         # Never reuse a watch id: responses for the old one may still be in flight.
         self._last_id += 1
@@ -408,10 +413,10 @@ class Upstream:
         is a refusal, or else the answer to a progress request. That answer covers only the watches that the
         node had created by then, so only confirmed feeds advance; any other would skip events.
 
-        A feed is a *suspect* if the previous node died after it had been sent the feed, and before it had
-        served it: the feed's history may have been too much for that node. The answer shows that this node is
-        still alive with the feeds that it has, so it is given the next suspect now. With one suspect at a
-        time, a crash points at the feed that caused it.
+        A feed is a *suspect* if the previous node died between receiving the feed's watch and serving it: the
+        feed's history may have overloaded that node. The answer to a progress request shows that the current
+        node has survived the feeds that it has so far, so the next suspect is sent now. Because suspects are
+        sent one at a time, a crash identifies the feed that caused it.
         """
         if response.watch_id == INVALID_WATCH_ID:
             if response.canceled:
@@ -433,14 +438,15 @@ class Upstream:
             self._served += 1
             self._on_progress(response.header.revision, self._answered)
             return True
-        served = self._by_id.get(response.watch_id)
-        if served is not None:
-            # The leader table may have learned of the compaction only after the feeds had moved.
-            has_moved_too_late = response.compact_revision and served[0] in self._moved
+        entry = self._by_id.get(response.watch_id)
+        if entry is not None:
+            # The leader table may have learned of the compaction only after the feeds had moved. The previous
+            # node may still have their history, so return to it.
+            has_moved_too_late = response.compact_revision and entry[0] in self._moved
             if has_moved_too_late and self._previous and self._sources.is_merely_slow(self._previous):
                 self._is_returning = True
                 return False
-            self._handle_for_feed(*served, response)
+            self._handle_for_feed(*entry, response)
         return True
 
     def _handle_refusal(self, reason: str) -> bool:

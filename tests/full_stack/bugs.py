@@ -81,7 +81,7 @@ BUGS = {
         "error.with_outcome(Outcome.NOT_DONE)",
     ),
     "proxy-stays-with-a-deposed-leader": Bug(
-        "proxyd", "table.leader is None or self._route() == self._tried", "True"
+        "proxyd", "table.leader is None or self._route() == self._last_route", "True"
     ),
     "proxy-resumes-a-watch-too-late": Bug(
         "proxyd", "start_revision=feed.next_revision,", "start_revision=feed.next_revision + 1,"
