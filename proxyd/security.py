@@ -20,8 +20,8 @@ from raftd.shared.transport.options import LINK_OPTIONS
 
 
 class Security(DaemonCertificates):
-    """`clients` guards the port, and `plaintext_clients` that of --listen-http-addr. The constructor reads
-    files and raises CertificateRefused."""
+    """The proxy's certificates and access guards. `clients` guards the port, and `plaintext_clients` that of
+    --listen-http-addr. The constructor reads files and raises CertificateRefused."""
 
     def __init__(self, configuration: ProxyConfiguration) -> None:
         self.serving = Certificates.given(

@@ -45,8 +45,9 @@ class SharedParts(NamedTuple):
 
 
 class UserProxy:
-    """`links` carry the user's credentials, and `refused` is called when a node rejects them. `watches` is
-    what the watches of all users have in common; None for the first user."""
+    """The streams and services of one user. `links` carry the user's credentials, and `refused` is called
+    when a node rejects them. `watches` is what the watches of all users have in common; None for the first
+    user."""
 
     def __init__(
         self,

@@ -21,7 +21,8 @@ from raftd.shared.session.pipeline import DriveResult, Pipeline
 
 
 class LeaderLink:
-    """`pipeline` accepts commands at any time; `run` sends them while a leader is known."""
+    """One user's session stream to the leader. `pipeline` accepts commands at any time; `run` sends them
+    while a leader is known."""
 
     def __init__(self, table: LeaderTable, links: Mapping[str, NodeLink], refused: Refused = ignore) -> None:
         self.pipeline = Pipeline(SERVER_LIMITS, network_s=lambda: table.write_network_s)

@@ -213,7 +213,8 @@ class LeaderWatch:
             del self._links[address]
             self._table.on_lost(address)
             measuring.cancel()
-            if self._table.is_silent(address):  # it may only be slow, and its link has its own connection
+            # A silent node may only be slow, and its link has a connection of its own, so let the link drain.
+            if self._table.is_silent(address):
                 nursery.start_soon(link.drain)
             else:
                 link.close()

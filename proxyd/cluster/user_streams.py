@@ -74,10 +74,11 @@ class UserLink(NodeLink):
                 nursery.start_soon(self._pipeline.run)
                 await keep_driving(self._pipeline, self)
         finally:
-            self._pipeline.end_all(*errors.TIMEOUT)  # or the node would look overloaded forever
+            self._pipeline.end_all(*errors.TIMEOUT)  # otherwise the node would look overloaded forever
 
     async def next_attempt(self) -> Attempt:
-        """The attempt ends when the proxy gives up its link to the node."""
+        """Wait until there is work, and return a new stream to the node. The attempt ends when the proxy
+        gives up its link to the node."""
         await self._pipeline.wait_for_work()
         link = self._link()
         stream = self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"})

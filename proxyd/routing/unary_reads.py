@@ -180,7 +180,7 @@ class SerializableReads:
     def add(self, request: bytes, call: Call, txn: bool) -> None:
         """Execute a read, and finish its call."""
         batches = self._by_member.get(self._connections.of(call.peer).node)
-        if batches is None:  # one by one, so that such connections are spread over the nodes
+        if batches is None:  # no node is assigned yet; unbatched reads spread such connections over the nodes
             self._unassigned.send_alone(request, call, txn)
         else:
             batches.add(request, call, txn)

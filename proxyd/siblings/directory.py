@@ -101,6 +101,6 @@ def _make_private(directory: Path) -> None:
 def _sockets_in(directory: Path) -> dict[str, int]:
     found = {}
     for path in sorted(directory.glob(f"*{_SUFFIX}"))[:SIBLINGS_MAX]:
-        with suppress(FileNotFoundError):  # it has just stopped
+        with suppress(FileNotFoundError):  # the sibling has just stopped
             found[path.stem] = path.stat().st_mtime_ns
     return found

@@ -296,7 +296,7 @@ class SharedWatches:
                 with trio.CancelScope() as self._idle:
                     await self._wait_for_turn()
             self._drop_unwanted()
-            if not self._feeds:  # so no waiter has a watch left
+            if not self._feeds:  # without feeds, no waiter has a watch left
                 self._asked_now, self._asking = {}, {}
             elif self._asked_now or self._asking or self.known_revision > self._reached_revision:
                 await self._ask_once()

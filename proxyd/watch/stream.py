@@ -106,7 +106,9 @@ class WatchStream(WatchFrontend):
         self._check_compaction(request, done)
 
     def _check_compaction(self, request: WatchCreateRequest, done: Callable[[], None]) -> None:
-        """A feed, or a node that is behind, may still have events that have just been compacted."""
+        """If the watch may start at a compacted revision, find out whether it does. Then call `done`. The
+        watch cannot be relied on to fail by itself: a feed, or a node that is behind, may still have events
+        that have just been compacted."""
         if 0 < request.start_revision < self._oldest_available:
             self._after(partial(self._look_up_compaction, request), done)
         else:
@@ -130,7 +132,8 @@ class WatchStream(WatchFrontend):
 
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
         if request.ByteSize() > REQUEST_BYTES_MAX:
-            return errors.REQUEST_TOO_LARGE.text  # it shares a stream to the node with all other watches
+            # Refuse the request here, because all other watches share the stream to the node.
+            return errors.REQUEST_TOO_LARGE.text
         return self._refusal
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
@@ -197,7 +200,7 @@ class WatchStream(WatchFrontend):
         for any or not. Its client can then resume it, although the stream is about to end."""
         for watch in self._watches.values():
             if watch.start_revision < self._table.compacted_revision and watch.feed is not None:
-                # Its revision may be lower than another watch's on this stream.
+                # The notification's revision may be lower than that of another watch on this stream.
                 header = self._header_at(watch.position - 1)
                 self._outbox.put(control_response(header, watch.id))
 

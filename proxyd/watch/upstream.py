@@ -128,7 +128,7 @@ class Sources:
         `should_leave` says so. Return True if the node has died, and not just stopped or stalled. Raises
         Status for a permanent refusal. For `wants_large_read`, see `ClientWatch`."""
         link = self._links.get(view.address)
-        if link is None:  # it was lost since the node was chosen
+        if link is None:  # the link was lost after the node was chosen
             return False
         failure: Status | None = None
         outranked_at = math.inf
