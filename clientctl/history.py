@@ -148,8 +148,8 @@ class Replay:
     async def run(
         self, begin: Callable[[int], Awaitable[None]], on_event: Callable[[Event], None]
     ) -> tuple[int, int]:
-        """Call `begin` with the oldest revision, and `on_event` with each event after it; both again if a
-        compaction overtakes them. Return the latest revision and the oldest. Raises `NotDone`."""
+        """Call `begin` with the oldest revision, and `on_event` with each event after it; start over if a
+        compaction overtakes the replay. Return the latest revision and the oldest. Raises `NotDone`."""
 
         async def read(oldest: int, latest: int, follow: Follow) -> None:
             await begin(oldest)
@@ -170,7 +170,8 @@ class Replay:
                     await read(oldest, latest, follow)
                 except InvalidRequest as refused:
                     if not isinstance(refused, Compacted) and errors.COMPACTED.matches(refused):
-                        await follow(oldest, max(oldest, latest), lambda event: None)  # it names the revision
+                        # A read's error lacks the compacted revision. A watch's `Compacted` error has it.
+                        await follow(oldest, max(oldest, latest), lambda event: None)
                     raise
             except Compacted as compacted:
                 oldest = compacted.compact_revision
@@ -183,7 +184,7 @@ class Replay:
 
     async def _check_retained(self, revision: int) -> int:
         """Return the latest revision. Raises `InvalidRequest` if `revision` is compacted."""
-        # One key, because a server counts all keys of a range.
+        # Read a single key, because a server would count all keys of a range.
         reply = await self.client.get(self.keys[0], revision=revision, count_only=True, timeout=self.timeout)
         return reply.header.revision
 
@@ -277,12 +278,12 @@ async def _all_differences(client: Keys, selection: Selection, timeout: Duration
     leased: list[Difference] = []
     size_bytes = 0
     async for part in parts:
-        for each in part.keys:
-            if each.is_leased and not selection.with_leased:
-                leased.append(each)
+        for difference in part.keys:
+            if difference.is_leased and not selection.with_leased:
+                leased.append(difference)
             else:
-                keys.append(each)
-            size_bytes += len(each.past or b"") + len(each.present or b"")
+                keys.append(difference)
+            size_bytes += len(difference.past or b"") + len(difference.present or b"")
         if len(keys) + len(leased) > REVERT_KEYS_MAX:
             raise ValueError(f"more than {REVERT_KEYS_MAX} keys have changed: use a smaller range")
         if size_bytes > REVERT_BYTES_MAX:
@@ -305,15 +306,21 @@ async def reverting_txn(
 ) -> TxnRequest | None:
     """Return the transaction that `take_back` sends, or None if it is already known to fail."""
     # A deleted key has mod revision 0, so comparing revisions alone would not notice a deletion.
-    replaced = [each.key for each in changes.keys if each.past is not None and each.present is not None]
+    replaced = [
+        difference.key
+        for difference in changes.keys
+        if difference.past is not None and difference.present is not None
+    ]
     conditions = [*_unchanged_conditions(changes)]
     if len(changes.keys) <= _NESTED_OPERATIONS:
         conditions += [compare(key, "version", ">", 0) for key in replaced]
     elif not await _all_exist(client, replaced, timeout):
         return None
     operations: list[Operation] = [
-        delete_request(each.key) if each.past is None else put_request(each.key, each.past)
-        for each in changes.keys
+        delete_request(difference.key)
+        if difference.past is None
+        else put_request(difference.key, difference.past)
+        for difference in changes.keys
     ]
     if len(operations) > TXN_OPERATIONS:
         size = _NESTED_OPERATIONS
@@ -325,7 +332,8 @@ async def _all_exist(client: Keys, keys: Sequence[bytes], timeout: Duration | No
     for batch in batched(keys, TXN_OPERATIONS, strict=False):
         reads = txn_request((), [range_request(key, count_only=True) for key in batch])
         if not all(
-            each.response_range for each in (await client.execute_txn(reads, timeout=timeout)).responses
+            response.response_range
+            for response in (await client.execute_txn(reads, timeout=timeout)).responses
         ):
             return False
     return True
@@ -334,7 +342,7 @@ async def _all_exist(client: Keys, keys: Sequence[bytes], timeout: Duration | No
 def _unchanged_conditions(changes: Differences) -> Sequence[Compare]:
     """Return conditions that the keys are unchanged. Many keys are grouped into ranges, which also cover the
     keys in between."""
-    names = [each.key for each in changes.keys]
+    names = [difference.key for difference in changes.keys]
     size = -(-len(names) // _NESTED_OPERATIONS) or 1
     return [
         Compare(

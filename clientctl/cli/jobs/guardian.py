@@ -22,8 +22,9 @@ _SIGSET_BYTES = 128
 
 
 def serve(control: socket.socket) -> None:
-    """Take requests of one byte. One that carries a socket starts a job; any other is answered with the
-    signals that have reached this process since the last, and a zero."""
+    """Serve clientctl's requests, which are one byte each. A request that carries a socket starts a job. Any
+    other request is answered with the signals that this process has received since the previous one, followed
+    by a zero."""
     control.set_inheritable(False)
     _rename()
     clientctl = os.getppid()
@@ -43,8 +44,9 @@ def serve(control: socket.socket) -> None:
 
 
 def _rename() -> None:
-    """On Linux, drop the interpreter's name and path. A `pkill` that matches both clientctl and this process
-    would look like a signal to the whole process group, and the commands would never get it."""
+    """On Linux, replace the process's name and command line by "guardian". Otherwise a `pkill` could match
+    both clientctl and this process. That would look like a signal to the whole process group, so clientctl
+    would not forward the signal, and the commands would never get it."""
     if sys.platform == "linux":
         libc, size = ctypes.CDLL(None), len(os.fsencode(" ".join(sys.orig_argv)))
         libc.prctl(_PR_SET_NAME, _NAME)
@@ -53,8 +55,8 @@ def _rename() -> None:
 
 
 def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:
-    """Run the command that `link` names. Report its process id or a negated errno, the guardian's id, and
-    later its exit status, a line each. End at a byte from clientctl; if that dies, kill the job."""
+    """Run the command that clientctl sends on `link`, and report on it as `launcher.py` describes. Return
+    when clientctl sends a byte. If clientctl dies instead, kill the job."""
     command, environment = marshal.load(link.makefile("rb"))
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
@@ -97,8 +99,11 @@ def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:
 
 
 def _pass_on_signals(command: int, session: int, clientctl: int) -> None:
-    """Give clientctl the signals that the job has sent to its parent, as by `kill $PPID`. Only Linux names
-    their senders. Whoever else signals a guardian, as systemd does, signals clientctl too."""
+    """Forward to clientctl the signals that the job has sent to its parent, as with `kill Give clientctl the
+    signals that the job has sent to its parent, as by `kill $PPID`. Only Linux names their senders. Whoever
+    else signals a guardian, as systemd does, signals clientctl too.PPID`. This works only on Linux, which
+    reports a signal's sender. Signals from other senders are dropped, because those senders, such as systemd,
+    signal clientctl too."""
     if sys.platform == "linux":
         while sent := signal.sigtimedwait(signal.valid_signals() - {signal.SIGCHLD}, 0):
             with suppress(ProcessLookupError):  # a subshell or /bin/kill has ended already
@@ -109,13 +114,14 @@ def _pass_on_signals(command: int, session: int, clientctl: int) -> None:
 
 
 def _report(link: socket.socket, number: int) -> None:
-    with suppress(ConnectionError):  # the next read notices it
+    with suppress(ConnectionError):  # the next read notices that clientctl has died
         link.sendall(b"%d\n" % number)
 
 
 def _kill_all(command: set[int]) -> None:
-    """Kill one generation after another: the children of a dead child become the guardian's own. Daemons die
-    too, since nothing tells them from a job that `su -c` or `sudo` has given a session of its own."""
+    """Kill the job one generation after another: the guardian adopts the children of each child that dies.
+    Daemons are killed too, because they cannot be told apart from a job to which `su -c` or `sudo` has given
+    a session of its own."""
     generation, spared = _children() | command, set[int]()
     while generation:
         for pid in generation:
@@ -123,7 +129,8 @@ def _kill_all(command: set[int]) -> None:
                 os.kill(pid, signal.SIGKILL)
             except PermissionError:
                 spared.add(pid)
-        # Not for each in turn: one that hangs in the kernel would shelter the children of the others.
+        # Wait for any child, not for each in turn. Otherwise a child that hangs in the kernel would keep the
+        # children of the other ones from being killed.
         with suppress(ChildProcessError):
             if generation - spared:
                 os.wait()
@@ -133,7 +140,7 @@ def _kill_all(command: set[int]) -> None:
 
 
 def _children() -> set[int]:
-    """Return this process's children, living or not; none without /proc."""
+    """Return this process's children, including zombies. Without /proc, the result is empty."""
     found = set()
     with suppress(OSError):
         for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):

@@ -80,9 +80,9 @@ class GuardedCommand:
         try:
             os.kill(self.pid, 0)
         except PermissionError:
-            pass  # it runs as another user
+            pass  # the command runs as another user
         except OSError:
-            return self._status or 0  # it has ended, although `wait` may not have read its status yet
+            return self._status or 0  # the command has ended, but `wait` may not have read its status yet
         return self._status
 
     def close(self, *, kills: bool) -> None:

@@ -18,7 +18,8 @@ _IS_LINUX: Final = sys.platform == "linux" and not IS_WINDOWS
 
 
 class Process(NamedTuple):
-    """`started` is in clock ticks since the boot. It and `session` are 0 except on Linux."""
+    """A process of this machine. `started` is in clock ticks since the boot. `started` and `session` are 0
+    except on Linux."""
 
     pid: int
     parent: int
@@ -45,7 +46,9 @@ def all_processes() -> list[Process]:
     """Return this machine's processes. Blocks."""
     with suppress(OSError):
         if _IS_LINUX:
-            return [it for name in os.listdir("/proc") if name.isdecimal() and (it := _read(int(name)))]
+            return [
+                process for name in os.listdir("/proc") if name.isdecimal() and (process := _read(int(name)))
+            ]
         if not IS_WINDOWS:
             command = ["ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="]
             listed = subprocess.run(command, capture_output=True, text=True, check=False).stdout
@@ -80,6 +83,6 @@ def _read(pid: int) -> Process | None:
     try:
         # The fields follow the program's name, which may contain anything; see proc(5).
         state, parent, _, session, *rest = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    except OSError, ValueError:  # it has ended
+    except OSError, ValueError:  # the process has ended
         return None
     return Process(pid, int(parent), state == b"Z", int(session), started=int(rest[15]))

@@ -39,7 +39,8 @@ _OTHER_SIGNALS: Final = () if IS_WINDOWS else (signal.SIGUSR1, signal.SIGUSR2)
 
 
 class Supervisor:
-    """Call `run` within `supervise`. `stop_signal` is the last signal that has asked for a stop, or 0."""
+    """Runs jobs, and forwards signals to them. Call `run` within `supervise`. `stop_signal` is the last
+    signal that has asked for a stop, or 0."""
 
     def __init__(self, *, as_etcdctl: bool) -> None:
         self.stop_signal = 0
@@ -49,7 +50,7 @@ class Supervisor:
         self._commands: set[Command] = set()
         """The command of each unfinished job."""
         self._known: set[tuple[int, int]] = set()
-        """The id and the start of each process that the jobs had when they were last looked up."""
+        """The id and the start time of each process that the jobs had when they were last looked up."""
         self._starting = trio.Lock()
         """Held while a new child may be missing from `_commands`."""
         self._received: set[int] = set()
@@ -58,7 +59,7 @@ class Supervisor:
     async def supervise[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value | None:
         """Return the result of `operate`. After a stop signal, wait for its jobs however long they take, then
         cancel it and return None. If this call is cancelled or fails, the jobs are terminated."""
-        # An ignored signal stays so, for the job too, as `nohup` expects.
+        # A signal that is being ignored stays ignored, also for the job. `nohup` relies on that.
         numbers = [
             number
             for number in (*_STOP_SIGNALS, *_OTHER_SIGNALS)
@@ -66,7 +67,7 @@ class Supervisor:
         ]
         on_signal = partial(self._on_signal, trio.lowlevel.current_trio_token())
         handlers = {number: signal.signal(number, on_signal) for number in numbers}
-        if not IS_WINDOWS:  # if a parent has left it ignored, the kernel discards the commands' exit statuses
+        if not IS_WINDOWS:  # if our parent left SIGCHLD ignored, the kernel would discard exit statuses
             handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         try:
             await self._launcher.start()
@@ -92,7 +93,7 @@ class Supervisor:
         except OSError as error:
             return COMMAND_NOT_RUN, f"{command[0] or repr(command[0])}: {error.strerror}"
         status = await process.wait()
-        # What a command leaves behind when it exits by itself is meant to keep running.
+        # If a command exits by itself, any processes that it leaves behind are meant to keep running.
         if self.stop_signal or status < 0:
             await self._wait_for_the_rest()
         self._forget(process, kills=False)
@@ -114,7 +115,8 @@ class Supervisor:
             await trio.sleep_forever()
 
     def _on_signal(self, token: trio.lowlevel.TrioToken, number: int, frame: object) -> None:
-        # Not in a task, which might run only after `run` has seen its command die of the same signal.
+        # Record the signal here in the handler. A task might run only after `run` has seen its command die of
+        # the same signal.
         if number in _STOP_SIGNALS:
             self.stop_signal = number
         self._received.add(number)
@@ -133,7 +135,9 @@ class Supervisor:
                 await self._changed.wait()
 
     async def _pass_on_signals(self) -> None:
-        # It asks even without a signal, so that one which reached the launcher alone cannot hide a later one.
+        # Ask the helper even if we have received no signal. Otherwise an old signal that reached only the
+        # helper would make a later signal to us look like one to the whole group, and that would not be
+        # forwarded.
         received = self._received.copy()
         of_group = await self._launcher.group_signals()
         received |= of_group & self._received
@@ -154,7 +158,7 @@ class Supervisor:
         await self._until_all_ended()
 
     async def _until_all_ended(self) -> None:
-        # One look is not enough: it misses a process whose parent starts it and ends meanwhile.
+        # Scan twice. One scan misses a process if its parent starts it and then exits during the scan.
         while await self._running() or await self._running():  # noqa: ASYNC110 (only a parent is notified)
             await trio.sleep(POLL_S)
 
@@ -173,7 +177,7 @@ class Supervisor:
 
     async def _send(self, number: int, *, except_group: int | None = None) -> None:
         for pid in await self._running():
-            with suppress(OSError):  # it has ended, or belongs to another user
+            with suppress(OSError):  # the process has ended, or belongs to another user
                 if except_group is None or os.getpgid(pid) != except_group:
                     os.kill(pid, number)
 

@@ -34,8 +34,9 @@ _TTL_HELP = (
     "2m."
 )
 _GRACE_SHARE: Final = 0.2
-"""A command is stopped once only this share of the TTL remains. With more, a silent server would stop it
-before the renewal is repeated at another one, which happens when a third remains."""
+"""A command is stopped once only this share of the TTL remains. If a server is silent, the renewal is retried
+at another server when a third of the TTL remains. A larger share could stop the command before that retry has
+succeeded."""
 _KILL_MARGIN_S: Final = 0.25
 """The time for finding and killing the command's processes."""
 
@@ -118,13 +119,14 @@ def _lock(
 
 
 def _program_of(command: Sequence[str]) -> str:
-    # A command that was quoted by mistake has its arguments, which may be secrets, in its first word.
+    # If a whole command line was accidentally quoted, `command[0]` includes its arguments, which may be
+    # secrets.
     words = command[0].split() if command else []
     return os.path.basename(words[0]) if words else "clientctl"
 
 
 async def _fail_before_expiry(lease: Lease, jobs: Supervisor) -> None:
-    """Raise `LeaseLost` while there is still time to end the jobs before the lock can pass on."""
+    """Raise `LeaseLost` while there is still time to end the jobs before another client can get the lock."""
     grace_s = min(lease.ttl * _GRACE_SHARE, KILL_AFTER_S + _KILL_MARGIN_S)
     while (spare_s := lease.remaining_s - grace_s) > 0:  # noqa: ASYNC110 (it waits for a time)
         await trio.sleep(min(spare_s, SUSPENSION_CHECK_S))
@@ -181,8 +183,9 @@ def _elect(
 
 
 def _wait_limit(settings: Settings, wait: float | None) -> float | None:
-    """Return --wait, or else a typed --timeout, which whoever types it expects to limit the wait too. The
-    timeout of a file or a variable is meant for short commands, and so is etcdctl's."""
+    """Return the time limit for waiting: --wait, or else a --timeout on the command line, because a user who
+    types that flag expects it to limit the wait too. A timeout from a file or a variable is meant for short
+    commands, and does not apply. Neither does the timeout when running as etcdctl."""
     if wait is None and not settings.as_etcdctl and "timeout" in typed_flags(click.get_current_context()):
         return settings.timeout
     return wait

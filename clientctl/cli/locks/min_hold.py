@@ -1,7 +1,8 @@
 """`lock --min-hold`, which keeps a lock after its process has exited.
 
-A second lease is granted when the lock is taken, and is never renewed. At the end, the lock's key moves to
-that lease, unless it has expired. The key keeps its create revision, and so its place before all waiters.
+A second lease is granted when the lock is taken, and is never renewed. When the command ends, the lock's key
+is attached to the second lease, unless that lease has already expired. The key keeps its create revision, and
+so its place before all waiters.
 """
 
 from collections.abc import AsyncIterator
@@ -20,12 +21,13 @@ from raftd.shared.etcd.lock_recipe import lingering_lease
 
 @asynccontextmanager
 async def held_for_at_least(client: Client, lock: Lock, value: bytes, seconds: int) -> AsyncIterator[None]:
-    """Enter this as soon as `lock` is held. `value` is that of its key. Raises the client's errors."""
+    """Keep `lock` for at least `seconds`, even after the block has ended. Enter this as soon as the lock is
+    held. `value` is the value of the lock's key. Raises the client's errors."""
     lease_id = lingering_lease(lock.lease.id)
     try:
         await client.outages.retry_until_done(lambda: client.lease_grant(seconds, lease_id=lease_id))
     except InvalidRequest as error:
-        if not errors.LEASE_EXISTS.matches(error):  # from an attempt whose reply was lost
+        if not errors.LEASE_EXISTS.matches(error):  # an earlier attempt succeeded, but its reply was lost
             raise
     try:
         yield
@@ -38,7 +40,8 @@ async def held_for_at_least(client: Client, lock: Lock, value: bytes, seconds: i
 
 
 async def _move_key(client: Client, lock: Lock, value: bytes, lease_id: int) -> str:
-    """Return what has gone wrong, if anything."""
+    """Attach the lock's key to the second lease. Return an error text, or "" if that has worked or is no
+    longer needed."""
     put = put_request(lock.key, value, lease=lease_id)
     try:
         await client.outages.retry_until_done(lambda: client.txn([lock.held], [put]))

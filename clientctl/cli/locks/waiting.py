@@ -16,7 +16,8 @@ from raftd.shared.etcd import lock_recipe
 from raftd.shared.pb.kv_pb2 import KeyValue
 
 ANNOUNCE_AFTER_S: Final = 0.2
-"""A shorter wait is not worth a message, nor the call that finds the holder."""
+"""A wait is announced after this long. A shorter wait is worth neither a message nor the call that finds the
+holder."""
 
 
 class WaitExpired(Exception):
@@ -45,7 +46,7 @@ async def after_wait[Value](
                 client.queue_entries.nursery().start_soon(announce)
             value = await stack.enter_async_context(block)
         except WaitTimeout as timeout:
-            if timeout.cause is not None:  # the cluster has not answered, so nobody may be ahead
+            if timeout.cause is not None:  # the cluster has not answered, so the lock may well be free
                 raise
             announcing.cancel()
             other = "" if holder else await _holder_of(client, name)
@@ -57,7 +58,7 @@ async def after_wait[Value](
 
 async def _holder_of(client: Client, name: bytes) -> str:
     """Describe the other client that is first in line; "" if there is none, or if that cannot be read."""
-    with suppress(KeyValueError):  # the wait itself reports it
+    with suppress(KeyValueError):  # the wait itself reports such an error
         for first in (await client.execute_range(lock_recipe.first(name))).kvs:
             if first.key not in client.queue_entries.by_key:
                 return _described(first)

@@ -38,7 +38,8 @@ def compare(repository: Repository, timeline: Timeline, revision: int, check: Ch
 
 
 def failure_of(repository: Repository, timeline: Timeline, revision: int, check: Check) -> BackupError | None:
-    """Return what `compare` finds wrong with the backup. Raises StorageError, which says nothing about it."""
+    """Return the error that `compare` finds in the backup, if any. A StorageError is raised instead of
+    returned, because it says nothing about the backup's content."""
     try:
         compare(repository, timeline, revision, check)
     except StorageError:
@@ -49,7 +50,8 @@ def failure_of(repository: Repository, timeline: Timeline, revision: int, check:
 
 
 def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timeline:
-    """Return a timeline that restores the moment from a snapshot that no verification speaks against.
+    """Return the timeline without any snapshot that must not be used to restore `moment`, because it has
+    failed verification.
 
     A failed check is repeated, because its cause may be gone, and then tried with the preceding snapshot.
     Raises Mismatch if neither has the cluster's HashKV, or another BackupError.
@@ -105,7 +107,8 @@ def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError |
 
 
 def _missing(timeline: Timeline, links: list[tuple[Entry, str]]) -> Iterator[Damaged]:
-    """Yield the absent objects that segments continue, unless others cover them or retention removed them."""
+    """Yield an error for each object that a segment names as its predecessor, but that is absent. An absent
+    object is no error if other objects cover its revisions, or if retention has removed it."""
     names, spans = {entry.name for entry in timeline.entries}, timeline.spans()
 
     def is_covered(after: int, revision: int) -> bool:
