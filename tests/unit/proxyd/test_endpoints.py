@@ -17,7 +17,7 @@ from tests.support.waiting import until
 from tests.unit.proxyd.conftest import Setting, caller
 
 
-async def test_it_starts_before_the_nodes(autojump_clock: MockClock, bare: Setting) -> None:
+async def test_a_proxy_can_start_before_the_nodes(autojump_clock: MockClock, bare: Setting) -> None:
     for node in bare.cluster.nodes.values():
         node.kill()
     put = bare.start(bare.put, b"k", 30.0)
@@ -132,7 +132,9 @@ async def test_requests_are_not_logged(autojump_clock: MockClock, setting: Setti
     assert len(setting.log) == logged
 
 
-async def test_the_watch_says_that_it_is_a_proxys(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_the_leader_watch_identifies_itself_as_a_proxy(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
     for node in setting.cluster.nodes.values():
         assert node.watch_metadata == [{"raftd-proxy": setting.proxy.id}]
 

@@ -393,7 +393,7 @@ async def test_permissions_are_those_of_the_signed_in_user(tmp_path):
         assert await browser.evaluate("document.querySelector('#sign').textContent") == "Log in"
 
 
-async def test_a_session_that_ends_takes_no_text_away(tmp_path):
+async def test_an_expired_login_does_not_discard_typed_text(tmp_path):
     async with a_page(tmp_path) as (browser, client):
         address = await browser.evaluate("location.host")
         await client.put("w/1", "old")
@@ -463,7 +463,7 @@ async def test_long_and_binary_keys(tmp_path):
         assert not (await client.get(binary, prefix=True)).kvs
 
 
-async def test_lines_keep_their_ends(tmp_path):
+async def test_an_edit_keeps_the_line_endings(tmp_path):
     async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
         await client.put("k", "one\r\ntwo\r\n")
         await client.put("mixed", "one\r\ntwo\n")
@@ -521,7 +521,7 @@ async def test_lists_say_that_there_is_more(tmp_path):
         await browser.until_true(says("Only the newest 500 are shown."))
 
 
-async def test_escape_asks_before_it_takes_text_away(tmp_path):
+async def test_escape_asks_before_it_discards_typed_text(tmp_path):
     async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
 
         async def escape():

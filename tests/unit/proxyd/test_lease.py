@@ -130,7 +130,9 @@ async def test_keepalives_continue_at_the_next_leader(autojump_clock: MockClock,
     assert client.received[-1].header.member_id == 3
 
 
-async def test_a_deaf_former_leader_is_left(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_keepalives_move_away_from_an_unresponsive_former_leader(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
     setting.cluster.leases = {1: 10}
     client = KeepAliveClient(setting)
     setting.cluster.nodes[1].deaf = True

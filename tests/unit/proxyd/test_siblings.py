@@ -42,7 +42,7 @@ def sibling(members, directory, *more):
     return address_of(members, "proxy", f"--siblings-dir={directory}", *BEHIND_NGINX, *more)
 
 
-async def test_top_adds_them_up_at_a_proxy_and_at_a_node(tmp_path, directory, monkeypatch):
+async def test_top_adds_up_the_siblings_at_a_proxy_and_at_a_node(tmp_path, directory, monkeypatch):
     monkeypatch.setattr("proxyd.services.usage.WINDOW_S", 0.1)
     async with serving(tmp_path, 1) as members, AsyncExitStack() as stack:
         addresses = [await stack.enter_async_context(sibling(members, directory)) for _ in range(2)]
@@ -82,7 +82,7 @@ async def test_the_cluster_status_has_each_sibling_and_tells_the_hung_from_the_g
 
 @pytest.mark.needs("nginx")
 @pytest.mark.parametrize("order", [1, -1])
-async def test_doctor_gets_past_a_hung_one_and_does_not_blame_the_network(tmp_path, directory, order):
+async def test_doctor_gets_past_a_hung_sibling_and_does_not_blame_the_network(tmp_path, directory, order):
     async with serving(tmp_path, 1) as members, sibling(members, directory) as healthy:
         with (
             socket.create_server(("127.0.0.1", 0)) as hung,
@@ -103,7 +103,7 @@ async def test_the_directory_must_be_private(directory):
     ("own", "others", "moved"),
     [(20, [0], 10), (2, [0], 1), (1, [0], 0), (105, [95], 0), (0, [20], 0), (9, [], 0), (9000, [0], 128)],
 )
-def test_only_a_clear_surplus_moves(own, others, moved):
+def test_clients_move_only_if_a_sibling_has_clearly_fewer(own, others, moved):
     assert spreading.surplus(own, others) == moved
 
 

@@ -234,7 +234,7 @@ async def test_a_leader_that_hangs_does_not_hold_the_page(
     assert trio.current_time() - began <= ATTEMPT_S / 2
 
 
-async def test_the_page_allows_itself_only() -> None:
+async def test_the_security_policy_allows_only_the_pages_own_content() -> None:
     """Its own style and script run, by their hashes; nothing comes from elsewhere."""
     async with cluster_and_proxy() as (_, proxy):
         page = await get(proxy.monitoring_address, "/")

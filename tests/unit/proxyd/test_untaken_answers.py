@@ -29,7 +29,7 @@ def limit_each(monkeypatch, size_bytes):
     monkeypatch.setattr("raftd.serving.frontend.session_replies.BACKLOG_BYTES_MAX", size_bytes)
 
 
-async def test_answers_are_not_kept_for_a_client_that_takes_none(
+async def test_replies_are_not_kept_for_a_client_that_reads_none(
     autojump_clock, setting, monkeypatch
 ) -> None:
     """Hazard 93: the results are dropped, and the reads are repeated as the client has capacity."""
@@ -75,7 +75,7 @@ async def test_what_was_dropped_does_not_wait_for_other_reads(autojump_clock, se
 
 
 @pytest.mark.slow
-async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock, setting, monkeypatch) -> None:
+async def test_the_unread_replies_of_all_clients_are_bounded(autojump_clock, setting, monkeypatch) -> None:
     """Hazard 93. Clients that do read their results are served meanwhile."""
     size, clients = 1000, 8
     limit_each(monkeypatch, 10 * size)

@@ -266,7 +266,9 @@ async def test_no_progress_before_what_the_client_has_seen(
     assert client.progress == [setting.cluster.revision]
 
 
-async def test_an_answer_is_not_to_an_earlier_question(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_a_progress_request_does_not_get_the_answer_to_an_earlier_one(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
     """Progress covers everything that the client had read when it asked, however late the node answers
     earlier requests."""
     first, second = WatchClient(setting), WatchClient(setting)

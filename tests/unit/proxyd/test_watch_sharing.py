@@ -174,7 +174,9 @@ async def test_a_start_a_little_back_needs_no_catch_up(autojump_clock: MockClock
     assert setting.proxy.anonymous.shared_watches.catch_ups == 0
 
 
-async def test_what_is_kept_but_compacted_is_not_shown(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_cached_events_that_are_compacted_are_not_delivered(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
     live, late = WatchClient(setting), WatchClient(setting)
     await live.create(b"a")
     revisions = [setting.cluster.write(b"a") for _ in range(5)]

@@ -284,7 +284,7 @@ async def test_too_many_writes_are_refused_at_once(
             await put.wait()
 
 
-async def test_a_client_that_leaves_takes_its_unsent_write_along(
+async def test_the_unsent_write_of_a_client_that_leaves_is_dropped(
     autojump_clock: MockClock, bare: Setting
 ) -> None:
     """Hazard 92: work does not continue for a caller that is gone."""
