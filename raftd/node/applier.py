@@ -5,18 +5,21 @@ event loop owns the applied state, and applies entries in slices between its oth
 
 Small entries that have only write sets are applied in *batches*, which share most of the cost.
 
-It cannot know beforehand what an entry costs: one short command may delete a million keys. So it *attempts*
-each entry within a budget of rows. If that runs out, the attempt is undone, and the state is *lent* to a
-worker thread, which applies the entry while the loop keeps up its heartbeats. The same goes for all other
-work that may block: lazy deletions, freeing large memtables, and every entry while the page cache is cold.
+The event loop cannot know beforehand what an entry costs: one short command may delete a million keys. So it
+*attempts* each entry within a budget of rows. If the budget runs out, the attempt is undone, and the state is
+*lent* to a worker thread, which applies the entry while the loop keeps sending heartbeats. All other work
+that may block also goes to a worker: lazy deletions, freeing large memtables, and every entry while the page
+cache is cold.
 
 Invariants:
-- While the state is lent, the loop does not touch it. Reads wait, and the leader defers what it would have
-  to look up.
-- Whenever the state is not lent, it is exactly at an entry's end, and `on_applied` has been called up to it.
+- While the state is lent, the loop does not touch it. Reads wait, and the leader defers any command whose
+  evaluation would need the state.
+- Whenever the state is not lent, it is exactly at the end of an entry, and `on_applied` has been called up to
+  that entry.
 - After an entry has failed halfway, nothing more is flushed.
 
-A large entry thus wastes a few milliseconds first, and reads wait while the worker has the state.
+The price is that a large entry first wastes a few milliseconds on its attempt, and that reads wait while the
+worker has the state.
 """
 
 import math
@@ -50,20 +53,20 @@ log = get_logger()
 ENTRY_ROWS_MAX: Final = 8192
 """The budget of an entry on the event loop: about 10 ms."""
 COMPACTION_STEP_ROWS: Final = 8192
-"""Each step of a compaction adds this to its entry's budget. A worker would have to win the GIL back after
-every row, while reads and writes wait for it."""
+"""Each step of a compaction adds this to its entry's budget, so that the step stays on the event loop. A
+worker would have to win the GIL back after every row, while reads and writes waited for it."""
 SLICE_ROWS: Final = 4096
 """After this many rows, the loop serves its sockets and timers before it applies the next entry."""
 FREED_ROWS_MAX: Final = 16_384
-"""After a larger flush, a worker frees the memtables."""
+"""After a flush of more rows than this, a worker frees the memtables."""
 APPLY_DELAY_S: Final = 0.02
 DELAYED_ENTRIES_MAX: Final = 8
-"""Entries that nobody waits for are applied after this time, or once there are this many. Applying each at
-once would hold up the reply to its client, or the sync of the next entry."""
+"""Entries that nobody waits for are applied after `APPLY_DELAY_S`, or once there are `DELAYED_ENTRIES_MAX` of
+them. Applying each entry at once would hold up the reply to its client, or the sync of the next entry."""
 LOAN_S: Final = 0.1
 """A worker begins no further entry after this time, because replies, reads and flushes wait for the state."""
 BACKGROUND_PAUSE_S: Final = 0.005
-"""If clients or entries want the state, they have it for this long between two steps of background work."""
+"""The pause between two steps of background work, if clients or entries are waiting for the state."""
 
 
 class Applier:
@@ -94,9 +97,11 @@ class Applier:
         self.page_cache = PageCache(store.data.path, store.data.size_bytes)
         self.tables.is_cached = self.page_cache.check
         self.before_compaction: list[Callable[[WriteTransaction, Entry], None]] = []
-        """Called before each attempt at an entry that begins a compaction. They must not write."""
+        """Called before each attempt to apply an entry that begins a compaction. The callbacks must not
+        write."""
         self.after_apply: list[Callable[[WriteTransaction, Applied], None]] = []
-        """Called after each entry or batch, on the thread that has applied it. They must not write."""
+        """Called after each entry or batch, on the thread that has applied it. The callbacks must not
+        write."""
         self.last_index = store.state.applied_index
         """The last committed entry that has been added."""
         self.compaction_step_s = 0.0
@@ -104,11 +109,12 @@ class Applier:
         self._entries: deque[Entry] = deque()
         """The committed entries that are not applied yet. Raft's limits bound them."""
         self._results: deque[tuple[Entry, Applied]] = deque()
-        """What a worker has applied, until the next turn reports it."""
+        """The entries that a worker has applied, with their results, until the next turn reports them."""
         self._apply_at = self._background_at = math.inf
         """When the delayed entries and the next step of background work are due, on Trio's clock."""
         self._flush_check_at = -math.inf
-        """Until the state changes, only time can make a flush due, so not every turn has to ask."""
+        """When to check again whether a flush is due. While the state is unchanged, only time can make a
+        flush due, so not every turn has to check."""
         self._is_due = False
         self._slice_rows = 0
         self._has_background_work = state_machine.is_deleting(self.tables)
@@ -117,9 +123,11 @@ class Applier:
         """The job for which the state is lent, or is about to be lent."""
         self._job_ready = Waiters()
         self._lending = trio.Lock()
-        """Held while the state is lent. It is fair, so a waiting `view` is served before the next loan."""
+        """Held while the state is lent. The lock is fair, so a waiting `view` is served before the next
+        loan."""
         self._in_use = threading.Lock()
-        """Held by the worker, which a stopping node may have abandoned."""
+        """Held by the worker thread. A stopping node may have abandoned that thread, and waits for it
+        here."""
         self._is_closed = self._has_failed = False
 
     def add(self, entries: Sequence[Entry]) -> None:
@@ -159,7 +167,7 @@ class Applier:
         self._is_due = len(self._entries) >= DELAYED_ENTRIES_MAX or current_time() >= self._apply_at
 
     def next_due_at(self) -> float:
-        """Return when the node has to run a turn for the applier's sake; infinite for never."""
+        """Return when the applier next needs a turn; infinite if it needs none."""
         if self._worker_job is not None:
             return math.inf
         if not self._entries or self._state.is_stalled:
@@ -175,13 +183,13 @@ class Applier:
     def step(self, *, is_awaited: bool, is_flush_requested: Callable[[], bool]) -> None:
         """Do what is due: apply a slice of entries, begin or end a flush, or lend the state.
 
-        `is_awaited` means that somebody waits for the entries. `is_flush_requested` is asked after they are
-        applied, because one of them may ask for a flush.
+        `is_awaited` means that somebody waits for the entries. `is_flush_requested` is called after they are
+        applied, because applying an entry may request a flush.
 
-        A finished flush is ended first, since that may end a stall, and the next flush cannot begin before.
-        Lending comes last, and only once: from then on the loop must leave the state alone. A background step
-        that is due goes ahead of an entry that needs the worker, or a steady flow of such entries would keep
-        a lazy deletion from ever finishing.
+        A finished flush is ended first, since that may end a stall, and the next flush cannot begin earlier.
+        Lending comes last, and happens at most once, because afterwards the loop must leave the state alone.
+        A background step that is due goes ahead of an entry that needs the worker; otherwise a steady flow of
+        such entries would keep a lazy deletion from ever finishing.
         """
         is_due, self._is_due = self._is_due, False
         if self._worker_job is not None:
@@ -216,7 +224,7 @@ class Applier:
     async def view(self) -> AppliedView:
         """Return a stable view of the current state for a worker thread, which must close it."""
         async with self._lending:
-            if self.is_lent:  # for good, because the node is stopping
+            if self.is_lent:  # the node is stopping, so the state will never be returned
                 await trio.sleep_forever()
             await trio.lowlevel.checkpoint_if_cancelled()
             with self._store.storage_errors:
@@ -274,9 +282,9 @@ class Applier:
     async def run(self) -> None:
         """Lend the state to a worker thread whenever `step` asks for it, until cancelled.
 
-        The turn that follows a loan runs before the lock is released. It reports what the worker has applied,
-        so nobody who waits in `view` gets a state that is ahead of what `on_applied` has been told. If this
-        task is cancelled, `is_lent` stays True, because the abandoned worker may still be writing.
+        The turn that follows a loan runs before the lock is released. That turn reports what the worker has
+        applied, so a caller of `view` never gets a state that is ahead of `on_applied`. If this task is
+        cancelled, `is_lent` stays True, because the abandoned worker may still be writing.
         """
         # Our own limiter, because Trio's default one may be exhausted.
         limiter = trio.CapacityLimiter(1)
@@ -318,8 +326,8 @@ class Applier:
                 self._slow_work.note(last, time.monotonic() - began)
                 for _ in batch:
                     self._state.note_applied(self._entries.popleft())
-                for follow in self.after_apply:
-                    follow(self.tables, applied)
+                for callback in self.after_apply:
+                    callback(self.tables, applied)
         except NeedsWorker:
             raise
         except BaseException:
@@ -357,8 +365,8 @@ class Applier:
         deadline = time.monotonic() + LOAN_S
         with self._store.scattered_reads():
             for number in range(count):
-                # The first entry had room before its attempt. Undoing that may have filled the memtables, and
-                # each further attempt would do so again.
+                # Apply the first entry even if the memtables are full. It had room before its attempt, and
+                # undoing the attempt may be what filled them; every further attempt would do so again.
                 if number == 0 or not self._state.is_stalled:
                     self._results.append(self._apply_unbounded())
                 if time.monotonic() >= deadline:
@@ -373,7 +381,7 @@ class Applier:
             try:
                 while self._entries and not (self._has_failed or self._state.is_stalled):
                     self._apply_unbounded()
-            except Exception as error:  # the next start meets this entry again, and reports it
+            except Exception as error:  # the next start applies this entry again, and reports the error
                 log.warning("an entry could not be applied during shutdown", reason=str(error))
             last = self._state.close()
             if last is not None and not self._has_failed:

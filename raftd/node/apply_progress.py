@@ -43,7 +43,7 @@ class ApplyProgress:
 
     @property
     def is_compaction_flushed(self) -> bool:
-        """True if the pages that compactions have freed show in the store's space."""
+        """True if `Store.space` reflects all pages that compactions have freed."""
         return not self.compaction_pending and self._compaction_ended_index <= self.flushed_index
 
     def term_at(self, index: int) -> int | None:

@@ -1,7 +1,8 @@
 """A node's timers: when its next turn is due, cluster time, and how long it has been without a leader.
 
-A node's own stall does not count as the leader's silence, up to one election timeout, or busy machines would
-hold elections. A hung leader may be replaced that much later.
+A pause of the node's own process does not count as the leader's silence, up to one election timeout;
+otherwise busy machines would hold needless elections. In exchange, a hung leader may be replaced that much
+later.
 """
 
 import math
@@ -32,7 +33,8 @@ class TurnClock:
         self.wake()
 
     def wake(self) -> None:
-        """Ask for a turn after the event loop's other work. Turns that run meanwhile do not replace it."""
+        """Ask for a turn after the event loop's other work. The request stands even if other turns run
+        first."""
         self._is_woken = True
         self.timer.set(-math.inf)
 
@@ -66,10 +68,11 @@ class TurnClock:
 class ClusterClock:
     """Cluster time: the clock of leases and sessions, which all nodes share through the log.
 
-    It stops while there is no leader or the leader is paused. Each entry with commands carries its leader's
-    time; a new leader continues from the highest value in the log, using its own clock. It never continues
-    from a time that it reached in an earlier term, which the leaders in between did not know. So no more
-    cluster time than real time has passed since any committed entry was proposed, which long leases rely on.
+    Cluster time stops while there is no leader or the leader is paused. Each entry with commands carries its
+    leader's time; a new leader continues from the highest value in the log, using its own clock. A node never
+    continues from a time that it reached in an earlier term, because the leaders in between did not know that
+    time. So since any committed entry was proposed, no more cluster time has passed than real time. Long
+    leases rely on that.
     """
 
     def __init__(self, logged_ms: int) -> None:

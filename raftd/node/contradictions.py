@@ -31,11 +31,11 @@ class Contradictions:
         self._logged = 0
 
     def heed(self) -> None:
-        """Raise the error that stops this node if Raft has found this node on the wrong side of a
-        contradiction, and log any other."""
+        """Raise the error that stops this node if Raft has found that this node must not continue. Log any
+        other new contradiction."""
         raft = self._raft
         if raft.has_split_off:
-            raise SplitOff  # it may have acknowledged writes that the others lack
+            raise SplitOff  # this node may have acknowledged writes that the others lack
         if raft.has_lost_entries:
             raise Damaged(LOST_TEXT)  # this node's vote could make the cluster lose those entries
         if raft.has_other_history:

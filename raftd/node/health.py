@@ -2,11 +2,11 @@
 cannot.
 
 A member with a health condition is *sick*. It is *dispensable* while a majority of the voters is healthy
-without it, and then `raftd.duties.health` takes it *out of rotation*: it hands over the leadership, and
-reports that it is not ready. It keeps replicating and voting. If it is merely slow, it still serves the
-clients that have no other endpoint (`raftd.services.redirects`). Otherwise it turns all clients away, so
-that they treat it as dead, until it has recovered or is needed. Messages and metrics call being out of
-rotation "standing aside".
+without it. `raftd.duties.health` takes a sick, dispensable member *out of rotation*: the member hands over
+the leadership, and reports that it is not ready, but keeps replicating and voting. If it is merely slow, it
+still serves the clients that have no other endpoint (`raftd.services.redirects`). Otherwise it turns all
+clients away, so that they treat it as dead, until it has recovered or is needed. Messages and metrics call
+being out of rotation "standing aside".
 
 Health conditions are not in the log. Health reports carry them to the leader, and carry the leader's view
 back.
@@ -28,8 +28,8 @@ from raftd.shared.tasks.awake_clock import awake_time
 
 
 class HealthCondition(Enum):
-    """Each value completes a sentence about a member, for logs and for `clientctl doctor`. Other members
-    go by its name, in lower case."""
+    """Why a member is sick. Each value completes a sentence about the member, for logs and for `clientctl
+    doctor`. Other members identify a condition by its name, in lower case."""
 
     WRONG_DATA = "has data that differs from the other members'"
     FULL_DISK = "has a disk that is full or nearly full"
@@ -46,13 +46,15 @@ _CAUSES: Final = (
     HealthCondition.BROKEN_PATH,
     HealthCondition.LAGGING,
 )
-"""Each explains overdue work. The other conditions are plain flags."""
+"""The conditions that are inferred from overdue work. The other conditions, the *flags*, are observed
+directly."""
 _SLOWNESS: Final = ("slow_disk", "stuck_flush", "lagging")
 """The names of the conditions with which a member still serves, and which may be over in a moment."""
 
 
 class _Report(NamedTuple):
-    """Another member's health condition, which this release need not know, and when that news expires."""
+    """Another member's health condition, and when the report expires. The condition is kept as text, because
+    it may be one that this release does not know."""
 
     name: str
     text: str
@@ -73,14 +75,14 @@ class Health:
     def __init__(self, raft: Raft, election_timeout_ticks: int, on_change: Callable[[], None]) -> None:
         """`on_change` is called when `condition` has changed."""
         self.condition = ""
-        """The text of this member's gravest condition; empty while it is healthy."""
+        """The text of this member's most serious condition; empty while it is healthy."""
         self.condition_name = ""
         self.ages_s: dict[Work, float] = {}
         """The age of each kind of work that was unfinished at the last sample."""
         self.forwarding: list[Pipeline] = []
         """The pipelines with writes for the leader."""
         self.is_stalled = False
-        """True if no work crosses the path to the leader or, on the leader, the paths to a majority."""
+        """True if no work gets through to the leader or, on the leader, to a majority."""
         self.is_majority_slow = False
         self._raft = raft
         self._silent_ticks = LEADERLESS_TIMEOUTS * election_timeout_ticks
@@ -89,7 +91,8 @@ class Health:
         self._others: dict[int, _Report] = {}
         self._present = list(raft.voters)
         self._present_until = -math.inf
-        """The members that a leader has last heard from, and until when that counts."""
+        """The members that the leader was last known to be in contact with, and when that knowledge
+        expires."""
 
     def start(self) -> None:
         """Presume the others healthy until a leader has answered. Otherwise a member that keeps restarting on
@@ -134,7 +137,7 @@ class Health:
             self.note_report(member, text, names.get(member, ""))
 
     def note_majority_slow(self, is_slow: bool) -> None:
-        """Record whether the majority's work waits too. Raft then gives a leader's disk more time."""
+        """Record whether the majority's work has to wait too. If so, Raft gives a leader's disk more time."""
         self.is_majority_slow = is_slow
         self._raft.set_quorum_slow(is_slow)
 
@@ -164,8 +167,9 @@ class Health:
         return [voter for voter in self._present_voters() if voter not in sick]
 
     def is_dispensable(self, member: int, *, counts_slow: bool = False) -> bool:
-        """True if a majority of the voters is healthy without this member or, with `counts_slow`, at worst
-        slow. A reaction that fails calls must count those, since a moment's lag must not set it off."""
+        """True if a majority of the voters is healthy without this member. With `counts_slow`, members that
+        are merely slow count as healthy. Use that for any reaction that fails calls, so that a moment's lag
+        of another member does not trigger it."""
         names = self.condition_names()
         others = [
             voter

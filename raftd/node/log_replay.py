@@ -1,8 +1,8 @@
 """Keeps a restart from undoing what a node has shown to its clients.
 
-A node restarts from its last flush, and replays nothing until it hears from a leader. So the calls that
-show its state wait for the replay. Without a quorum, the node serves the older state, unless that may lack a
-change of users or roles. Such changes are flushed at once.
+A node restarts from its last flush, and replays nothing until it hears from a leader. So the calls that show
+its state wait for the replay. Without a quorum, the node serves the older state, unless that state may lack a
+change of users or roles. To keep that case rare, such changes are flushed at once.
 """
 
 from collections.abc import Sequence
@@ -14,12 +14,13 @@ from raftd.kv.schema.payload_codec import changes_policy
 
 
 class LogReplay:
-    """`entries` are those that were not applied at the start. `is_pending` is True, and `done` is not set,
-    until their last command is applied or overwritten."""
+    """`entries` are the log's unapplied entries at startup. `is_pending` is True, and `done` is not set,
+    until the last of their commands is applied or overwritten."""
 
     def __init__(self, entries: Sequence[Entry]) -> None:
         self._last = self._last_policy_change = (0, 0)
-        """The term and the index of each."""
+        """The term and index of the last entry with commands, and of the last one that changes users or
+        roles."""
         for entry in entries:
             if entry.kind is EntryKind.COMMANDS:
                 self._last = entry.term, entry.index
@@ -40,5 +41,6 @@ class LogReplay:
 
 
 def _settles(applied: Entry, term: int, index: int) -> bool:
-    # Terms never decrease along a log, so an earlier entry of a later term has replaced the one in question.
+    # Terms never decrease along a log. So if an entry of a later term is applied at a lower index, the entry
+    # (index, term) has been overwritten.
     return applied.index >= index or applied.term > term

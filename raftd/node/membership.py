@@ -64,9 +64,8 @@ class Membership:
 
     @property
     def reachable_members(self) -> tuple[Member, ...]:
-        """The nodes that this one must be able to reach: the members, and those named by an unapplied change.
-        Raft already counts the latter, and without them it may be unable to elect a leader to commit that
-        change."""
+        """The nodes that this node must be able to reach: the members, and any nodes that an unapplied change
+        adds. Raft already counts those nodes, and may need them to elect a leader that commits the change."""
         known = {member.id for member in self.members}
         return (*self.members, *(member for member in self._unapplied if member.id not in known))
 

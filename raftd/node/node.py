@@ -56,8 +56,8 @@ log = get_logger()
 
 REPLICAS_POLL_S: Final = 0.002
 QUIET_ELECTION_S: Final = 0.025
-"""The loss of a leader is announced this much later, unless its successor is announced first. The tasks and
-proxies that an announcement wakes would compete with the election for the processor."""
+"""The loss of a leader is announced only after this delay, unless a new leader is announced first. The tasks
+and proxies that an announcement wakes would compete with the election for the processor."""
 OnApplied = Callable[[Entry, Applied], None]
 
 
@@ -74,8 +74,8 @@ class Links(Protocol):
 class Node:
     """Owns Raft for the life of the process. All methods are called on the Trio thread and return at once.
 
-    Only this package touches `raft`, because whatever steps it must be followed by a turn that carries out
-    the result. The rest of the process asks the node.
+    Only this package touches `raft`, because every input to Raft must be followed by a turn that carries out
+    the result. The rest of the process goes through the node.
     """
 
     soft_state_changed: trio.Event
@@ -84,8 +84,8 @@ class Node:
     policy: Policy
     """Users, roles and permissions, as of the last applied entry."""
     applied: list[OnApplied]
-    """Called on the Trio thread after each entry, or the last one of a batch. Use `follow` for one that keeps
-    state."""
+    """Callbacks that run on the Trio thread after each entry, or after the last entry of a batch. Register a
+    callback that keeps state with `follow`."""
     on_snapshot_needed: Callable[[int], None]
     """Called repeatedly with the leader's id while its log no longer has the entries that this node lacks."""
     leader_changes = 0
@@ -100,10 +100,10 @@ class Node:
     _wants_to_leave_rotation = False
     _wants_to_refuse = False
     _awaited_index = 0
-    """The last entry for which the reply to a forwarded write has waited."""
+    """The last entry that must be applied before a forwarded write can be answered."""
     _settled_term = 0
-    """The term of the last applied no-op. Until its own is applied, a leader knows neither the revision nor
-    the leases."""
+    """The term of the last applied no-op. Until its own no-op is applied, a leader knows neither the revision
+    nor the leases."""
     _nursery: trio.Nursery | None = None
     """None while the node is not running."""
     _poller: Poller | None = None
@@ -208,9 +208,9 @@ class Node:
         self.raft.on_peer_ahead(index)
 
     def follow(self, on_applied: OnApplied, rebuild: OnApplied | None = None) -> None:
-        """Maintain state from the applied entries. If `on_applied` fails, `rebuild` must make that state
-        right again, or else the node ends. By default it is a second attempt, which suits a callback that is
-        idempotent."""
+        """Register a callback that maintains state from the applied entries. If `on_applied` fails, `rebuild`
+        must repair that state, or else the node stops. By default `on_applied` is simply called again, which
+        suits an idempotent callback."""
         self.applied.append(on_applied)
         self.rebuilds[on_applied] = rebuild or on_applied
 
@@ -219,7 +219,7 @@ class Node:
         is_first = not self.proposals
         self.proposals.add(submission)
         if is_first:
-            self._turn_soon()  # later ones are batched while this one is in flight
+            self._turn_soon()  # later submissions are batched while this one is in flight
         else:
             self._clock.wake()
 
@@ -241,20 +241,20 @@ class Node:
         while not self.apply_through(index, term):
             await self._log_waiters.park()
 
-    def after_results(self, do: Callable[[], None]) -> bool:
-        """Call `do` once the current turn has delivered its available results. Return False outside a
+    def after_results(self, callback: Callable[[], None]) -> bool:
+        """Call `callback` once the current turn has delivered its available results. Return False outside a
         turn."""
         if self._is_turning:
-            self._after_results.append(do)
+            self._after_results.append(callback)
         return self._is_turning
 
     def _run_after_results(self) -> None:
         while self._after_results:
-            do = self._after_results.pop()
+            callback = self._after_results.pop()
             try:
-                do()
+                callback()
             except Exception as error:
-                containment.report("callback", error, function=containment.name_of(do))
+                containment.report("callback", error, function=containment.name_of(callback))
 
     def withdraw(self, submission: Submission) -> bool:
         """Withdraw a submission. Return True if it was not proposed, and so will never be applied."""
@@ -296,8 +296,8 @@ class Node:
             await self.soft_state_changed.wait()
 
     async def await_replicas(self, index: int, deadline: float) -> None:
-        """On the leader: wait until it and all followers that keep up have the entries through `index` on
-        disk, but at most until `deadline`."""
+        """On the leader: wait until this node and all followers that keep up have the entries through `index`
+        on disk, but at most until `deadline`."""
         self._arrived.append(self.raft.send_delayed)
         self._turn_now()
         with trio.move_on_at(deadline):
@@ -319,7 +319,8 @@ class Node:
         self.announce()
 
     def set_out_of_rotation(self, is_wanted: bool, *, refuses_clients: bool) -> None:
-        """Begin or end leaving the work to the other members. It takes effect only on a follower."""
+        """Take this member out of rotation, or put it back. The request has no effect while this node is the
+        leader."""
         if (is_wanted, refuses_clients) != (self._wants_to_leave_rotation, self._wants_to_refuse):
             self._wants_to_leave_rotation, self._wants_to_refuse = is_wanted, refuses_clients
             self.announce()
@@ -331,7 +332,8 @@ class Node:
 
     @property
     def refuses_clients(self) -> bool:
-        """True while it is out of rotation, and cannot even pass its clients' calls on to the leader."""
+        """True while this member is out of rotation, and cannot even pass its clients' calls on to the
+        leader."""
         return self.is_expected_elsewhere or (self._wants_to_refuse and not self.is_leader)
 
     @property
@@ -408,7 +410,7 @@ class Node:
         self._cluster_clock.advance(by_ms)
         self.announce()  # wakes the tasks that wait for a cluster time
 
-    # What Raft knows. `soft_state` is its role, term and leader as of the last turn.
+    # Raft's current state. By contrast, `soft_state` has the role, term and leader as of the last turn.
 
     @property
     def term(self) -> int:
@@ -443,7 +445,8 @@ class Node:
 
     @property
     def contradictions(self) -> Sequence[str]:
-        """The kinds of message so far which prove that some member is wrong, but not which."""
+        """The kinds of message received so far that prove that some member is faulty, but not which
+        member."""
         return self.raft.contradictions
 
     @property
@@ -486,8 +489,8 @@ class Node:
                 self._writer.is_hung |= not is_closed
 
     def _turn_soon(self) -> None:
-        """Run a turn now, unless more sockets are about to be read. Then one turn serves them all, which
-        halves the turns of a busy node and saves it a tenth of its work."""
+        """Run a turn now, unless more sockets are about to be read. In that case one later turn serves them
+        all, which halves the turns of a busy node and saves it a tenth of its work."""
         if not self._is_turn_deferred:
             self._is_turn_deferred = self._poller is not None and self._poller.defer_if_busy(
                 self._run_deferred_turn
@@ -505,10 +508,11 @@ class Node:
     def _turn_now(self, *, is_timed: bool = False) -> None:
         """Run a turn on the current task, or schedule one if a turn is running.
 
-        A turn calls back into services, which may submit more work. Turns must not nest, so that work only
-        wakes the node's clock. The current task may be serving a client or a peer, and must not be handed an
-        error from the turn. The error is kept in `_failure`, no further turn runs, and the node's own task
-        raises it.
+        A turn calls back into services, which may submit more work. Turns must not nest, so such work only
+        wakes the node's clock.
+
+        The current task may be serving a client or a peer, and must not be handed an error from the turn. The
+        error is kept in `_failure`, no further turn runs, and the node's own task raises it.
         """
         if self._is_turning:
             self._clock.wake()
@@ -529,7 +533,8 @@ class Node:
         self._clock.on_turn_ended(self.raft.ticks_until_due(), due_at)
 
     def _begin_slice(self, nursery: trio.Nursery) -> None:
-        """Do what waits until the event loop has served its other work."""
+        """Begin new slices of entries and reads, and do periodic work. This runs only in timed turns, when
+        the event loop has served its other work."""
         if current_time() >= self._announce_at:
             self.announce()
         self.applier.begin_slice()
@@ -565,7 +570,7 @@ class Node:
             self.reads.begin_round(self.raft)
         while self.raft.has_ready():
             self._act_on(self.raft.ready(), nursery)
-            if self.reads.pending:  # those that arrived during a round that has just ended
+            if self.reads.pending:  # reads that arrived during a round that has just ended
                 self.reads.begin_round(self.raft)
         self._apply_and_read()
         writer.is_log_awaited = self.raft.is_awaiting_own_disk()
@@ -577,8 +582,9 @@ class Node:
     def _step_raft(self) -> None:
         """Give Raft the inputs that have arrived, and the time that has passed."""
         ticks = self._clock.passed_ticks()
-        # A leader's inputs may have waited since its last turn (`Raft.can_defer`). Any other node's are new:
-        # dated back, a heartbeat would shorten the election timeout, and a PreVote would seem premature.
+        # A leader's inputs may have been waiting since its last turn (`Raft.can_defer`), so its clock
+        # advances after them. Any other node's inputs are new, so its clock advances first: a backdated
+        # heartbeat would shorten the election timeout, and a backdated PreVote would seem premature.
         ticks_after = ticks if self.is_leader else 0
         if ticks > ticks_after:
             self.raft.advance_clock(ticks)
@@ -621,9 +627,9 @@ class Node:
 
         A new role is announced first, so that the callbacks below see it. `messages` leave before the log
         write begins, which lets the followers' disks work while the leader's does. `messages_after_write` are
-        promises about this node's disk, such as votes and acknowledgements. They wait for this write or, if
-        there is none, for the last one in flight: sent earlier, they could commit an entry that a crash then
-        loses.
+        promises about this node's disk, such as votes and acknowledgements. They wait for this Ready's write
+        or, if it has none, for the last write in flight. If they were sent earlier, they could commit an
+        entry that a crash then loses.
         """
         if ready.soft_state is not None:
             self._change_soft_state(ready.soft_state)
@@ -631,7 +637,7 @@ class Node:
             self.applier.add(ready.committed)
             for entry in ready.committed:
                 self.proposals.on_committed(entry)
-            self._run_after_results()  # reply first: clients need nothing of what follows
+            self._run_after_results()  # reply first: clients do not need to wait for what follows
         if ready.entries:
             self._log_waiters.unpark_all()
         if ready.messages:
@@ -672,10 +678,10 @@ class Node:
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
         """Tell the rest of the node that an entry, or the batch that ends with it, has been applied.
 
-        The node's own state is updated first, because the callbacks in `applied` read it. They in turn run
-        before the entry's deferred commands are answered, so a client that has been granted a lease, for
-        example, finds it known to whoever counts it down. A callback that fails does not stop the node,
-        unless the store has failed, or its state cannot be rebuilt.
+        The node's own state is updated first, because the callbacks in `self.applied` read it. The callbacks
+        in turn run before the entry's deferred commands are answered. So when a client is granted a lease,
+        for example, the lease's countdown already exists. A callback that fails does not stop the node,
+        unless the store has failed, or the callback's state cannot be rebuilt.
         """
         self.tables.on_applied(entry, applied)
         if self.replay.is_pending:
@@ -694,15 +700,15 @@ class Node:
                     self._evaluator.on_elected()
         for bug in applied.bugs:
             self._log.error("a command failed unexpectedly", index=entry.index, exception=bug)
-        for follow in self.applied:
+        for callback in self.applied:
             try:
-                follow(entry, applied)
+                callback(entry, applied)
             except Exception as error:
                 if is_fatal_store_error(error):
                     raise
-                containment.report("callback", error, function=containment.name_of(follow))
-                if follow in self.rebuilds:
-                    self.rebuilds[follow](entry, applied)
+                containment.report("callback", error, function=containment.name_of(callback))
+                if callback in self.rebuilds:
+                    self.rebuilds[callback](entry, applied)
         self.proposals.on_applied(entry, applied, is_trusted=not self.has_wrong_data)
         self.raft.on_applied(entry.index)
 
@@ -713,8 +719,10 @@ class Node:
         load = partial(self._store.load_entries, log_read.first_index, log_read.max_bytes)
         try:
             answer = partial(self.raft.on_log_loaded, log_read.follower, *await trio.to_thread.run_sync(load))
-        except Trimmed as log:
-            answer = partial(self.raft.on_log_trimmed, log_read.follower, log.base_index, log.base_term)
+        except Trimmed as trimmed:
+            answer = partial(
+                self.raft.on_log_trimmed, log_read.follower, trimmed.base_index, trimmed.base_term
+            )
         self._arrived.append(answer)
         self._clock.wake()
 

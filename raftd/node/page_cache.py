@@ -1,13 +1,14 @@
 """Tells whether the pages in use are in the page cache, so that the event loop can read the tables.
 
 LMDB is read through a memory map, where a page that is not cached blocks its thread until the disk delivers.
-The size of the database does not predict that: a small one is cold after a reboot, and a large one may be
-used only in part. So this module counts the major page faults of the threads that read the tables: the event
-loop, and workers inside `PageCache.counting_faults`. Other threads' faults say nothing about the pages in
-use. The log thread, for example, trims pages that the kernel has long dropped.
+The size of the database does not predict such page faults: a small database is cold after a reboot, and a
+large one may be used only in part. So this module counts the major page faults of the threads that read the
+tables: the event loop, and workers inside `PageCache.counting_faults`. Other threads' faults say nothing
+about the pages in use. The log thread, for example, trims pages that the kernel has long dropped.
 
-The cache counts as *cold* for a moment after each fault, and worker threads then do all reads. The moments
-add up, and the cache is *thrashing* once they reach `COLD_S_MAX`. If that keeps happening, memory is short.
+Each fault makes the cache count as *cold* for `COLD_S_PER_FAULT`, and worker threads do all reads while it is
+cold. These periods add up, and the cache is *thrashing* once they reach `COLD_S_MAX`. If that keeps
+happening, memory is short.
 """
 
 import math
@@ -29,7 +30,8 @@ from raftd.store.limits import DATABASES_PER_MEMORY
 log = get_logger()
 
 COLD_S_PER_FAULT: Final = 0.02
-"""A cloud's volume serves a fault in about 1 ms, so the event loop waits for at most 5 % of its time."""
+"""A cloud volume serves a fault in about 1 ms, so the event loop spends at most 5 % of its time waiting for
+faults."""
 COLD_S_MAX: Final = 2.0
 WARM_UP_CHUNK_BYTES: Final = MIB
 WARM_UP_BYTES_PER_S: Final = 32 * MIB
@@ -37,7 +39,8 @@ WARM_UP_BYTES_PER_S: Final = 32 * MIB
 REMEDY_INTERVAL_S: Final = 600.0
 """The shortest time between two warm-ups, or two warnings."""
 SHORTAGE_S: Final = 30.0
-"""Memory is short once faults have kept coming for this long, and until they have paused for as long."""
+"""Memory counts as short once the cache has kept thrashing for this long, and until it has not thrashed for
+equally long."""
 _THIS_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 """macOS counts only by process."""
 
@@ -122,7 +125,7 @@ class PageCache:
     async def _warm_up(self, size_bytes: int) -> None:
         self._next_remedy_at = math.inf  # one warm-up at a time
         limiter = trio.CapacityLimiter(1)
-        with suppress(OSError):  # whoever needs that page will report it
+        with suppress(OSError):  # a later read of the failing page will report the error
             for offset in range(0, size_bytes, WARM_UP_CHUNK_BYTES):
                 await trio.to_thread.run_sync(self._read, offset, limiter=limiter, abandon_on_cancel=True)
                 await trio.sleep(WARM_UP_CHUNK_BYTES / WARM_UP_BYTES_PER_S)

@@ -2,8 +2,8 @@
 
 One entry carries all commands that have arrived since the last turn (group commit), up to a limit. A command
 that is refused here is certainly not done. Once a command is in the log, its outcome depends on which entry
-is committed at its index. If that is its own entry, it has a result. If it is another, the command never
-happens, because two logs that agree at an index agree on all earlier entries (§5.3).
+is committed at its index. If its own entry is committed, the command has a result. If another entry is, the
+command never takes effect, because two logs that agree at an index agree on all earlier entries (§5.3).
 
 Results that the leader has evaluated (`raftd.kv.evaluate.evaluator`) are delivered on commit, the others on
 apply. Only `raftd.node.node` calls this module, on the Trio thread.
@@ -66,9 +66,9 @@ class _Deferred:
     """The remaining commands, which are deferred."""
     known: GroupResults = ()
 
-    def results(self, of_others: GroupResults) -> GroupResults:
-        """Return the results of all its commands."""
-        return [*one_by_one(self.known), *one_by_one(of_others)] if self.known else of_others
+    def results(self, deferred_results: GroupResults) -> GroupResults:
+        """Return the results of all the submission's commands, given those of the deferred ones."""
+        return [*one_by_one(self.known), *one_by_one(deferred_results)] if self.known else deferred_results
 
 
 @dataclass(slots=True)
@@ -78,7 +78,8 @@ class _Proposed:
     cluster_time_ms: int
     write_sets: list[WriteSet] = field(default_factory=list)
     commands: list[Group] = field(default_factory=list)
-    """The commands behind `write_sets`, which are logged instead while a member cannot read write sets."""
+    """The commands that `write_sets` were evaluated from. They are logged instead of the write sets while
+    some member cannot read write sets."""
     users: list[str] = field(default_factory=list)
     """The users who sent `commands`."""
     evaluated: list[Submission] = field(default_factory=list)
@@ -167,8 +168,9 @@ class Proposals:
 
         Evaluating a command changes the evaluator's state as if the command were in the log already. So Raft
         is asked first whether it would take an entry of this size, and the submissions leave `waiting` only
-        once it has. It may still refuse, because write sets can be larger than their commands. The evaluator
-        must then forget what it has evaluated, or later commands would see writes that no log contains.
+        once Raft has taken the entry. Raft may still refuse it, because write sets can be larger than their
+        commands. The evaluator must then forget what it has evaluated, or later commands would see writes
+        that no log contains.
         """
         self._evaluator.begin_turn()
         while self.waiting and self._evaluator.has_capacity:  # the rest waits for the next turn
@@ -202,24 +204,25 @@ class Proposals:
             self._in_log[entry.index][entry.term] = proposed
 
     def _build_entry(self, batch: Sequence[Submission], cluster_time_ms: int) -> _Proposed:
-        """Evaluate the leading submissions of `batch`, and return what the next entry will hold. Those that
-        it leaves out keep waiting.
+        """Evaluate the leading submissions of `batch`, and return what the next entry will hold. The
+        submissions that are left out keep waiting.
 
         Every node applies an entry's write sets first, and its deferred commands after them. So once one
-        command is deferred, no later one may be evaluated into this entry: it would take effect ahead of its
-        predecessor. A submission can be split at that point. Its evaluated commands go into the write sets,
-        and their results wait in `_Deferred.known` for those of the rest.
+        command is deferred, no later command may be evaluated into this entry, or it would take effect ahead
+        of the deferred one. A submission can be split at that point: its evaluated commands go into the write
+        sets, and their results wait in `_Deferred.known` until the remaining commands have been applied.
 
         What happens to the submissions after a deferred command depends on that command:
 
-        - If it changes no key, as a lease grant does not, the evaluator still knows the state after it. The
-          entry then ends before the next submission that changes keys, which can be evaluated into the next
-          entry. Deferring that one too would stop all evaluation until this entry is applied.
+        - If it changes no key (a lease grant, for example), the evaluator still knows the state after it. The
+          entry then ends before the next submission that changes keys, so that this submission can be
+          evaluated into the next entry. Deferring it too would stop all evaluation until this entry is
+          applied.
         - If it may change keys, nothing can be evaluated until it is applied, so the rest of the batch is
           deferred with it.
 
-        `claim_numbers` is called for deferred submissions too. Otherwise the evaluator would take a retry of
-        one of them for a new command, and it would run twice.
+        `claim_numbers` is called for deferred submissions too. Otherwise the evaluator would mistake a retry
+        of a deferred command for a new command, and the command would run twice.
         """
         evaluator = self._evaluator
         proposed = _Proposed(cluster_time_ms)
@@ -258,10 +261,10 @@ class Proposals:
         """Answer the commands of a committed entry whose results are already known.
 
         The term must match as well as the index, because another leader's entry may have been committed in
-        the place of ours. These replies leave before the entry is applied, so `answered_index` moves first: a
-        serializable read waits for that index, and thereby sees the write that its client has just been told
-        of. If anybody is left waiting at this index, `_awaited_index` has the entry applied without the usual
-        delay.
+        place of ours. These replies leave before the entry is applied, so `answered_index` is advanced first:
+        a serializable read waits for that index, and thereby sees the write that was just acknowledged to its
+        client. If any command at this index is still unanswered, `_awaited_index` makes the node apply the
+        entry without the usual delay.
         """
         pending = self._in_log.get(entry.index)
         if pending is None:
@@ -280,10 +283,11 @@ class Proposals:
 
     def on_applied(self, entry: Entry, applied: Applied, *, is_trusted: bool = True) -> None:
         """Answer the remaining commands that were proposed at this entry's index: with their results, or as
-        overwritten by another entry. Untrusted results are dropped; their clients retry at the next leader,
-        or time out with an unknown outcome.
+        overwritten by another entry. Unless `is_trusted`, the results are dropped; their clients retry at the
+        next leader, or time out with an unknown outcome.
 
-        `entry` may end a batch. Its other entries have the same term, and no deferred commands."""
+        `entry` may be the last of a batch. The batch's other entries have the same term, and no deferred
+        commands."""
         proposed: _Proposed | None = None
         while self._applied_index < entry.index:
             self._applied_index += 1
@@ -292,8 +296,8 @@ class Proposals:
             for overwritten in pending.values():
                 self._end(overwritten.submissions, Refusal.OVERWRITTEN)
         if applied.divergence is not None:
-            # The evaluator has counted writes that the tables lack. Entries that it based on them would raise
-            # the alarm again as soon as an operator has cleared it.
+            # The evaluator has counted writes that the tables lack. Entries evaluated on top of those writes
+            # would raise the alarm again as soon as an operator has cleared it.
             self._evaluator.forget_last(max(entry.index, self._last_index))
         self._evaluator.on_applied(entry.index, applied)
         self.answered_index = max(self.answered_index, entry.index)
@@ -318,13 +322,16 @@ class Proposals:
             results = applied.results[len(proposed.commands) :]
             self._finish(
                 [part.submission for part in deferred],
-                [part.results(of_others) for part, of_others in zip(deferred, results, strict=True)],
+                [
+                    part.results(deferred_results)
+                    for part, deferred_results in zip(deferred, results, strict=True)
+                ],
             )
 
     def _finish(self, submissions: Sequence[Submission], results: Sequence[GroupResults]) -> None:
-        for submission, its_results in zip(submissions, results, strict=True):
+        for submission, own_results in zip(submissions, results, strict=True):
             self._forget(submission)
-            _answer(submission, its_results)
+            _answer(submission, own_results)
 
     def _next_batch(self) -> list[Submission]:
         """Return the leading submissions that fit in one entry."""

@@ -1,4 +1,5 @@
-"""A read request as services submit it to the node: one body, a cost class, and the state it must see."""
+"""A read request, as services submit it to the node: a function to run, a cost class, and the state that the
+read must see."""
 
 import math
 from collections.abc import Callable, Hashable
@@ -45,7 +46,7 @@ class Read[R: (bytes, Replies, Serialized)]:
     confirms_only: bool = False
     """Skip `run`, and reply b"" as soon as a quorum has confirmed the leader."""
     needs_flush: bool = False
-    """Wait until the state is in LMDB too, for those who read or measure its file."""
+    """Wait until the state is flushed too, for callers that read or measure LMDB's file."""
     is_inline_only: bool = False
     """Fail with FETCH_SEPARATELY if the event loop cannot answer, so that the caller sends a separate
     call."""
@@ -82,8 +83,9 @@ def read_nothing(reader: Reader, budget: Budget) -> bytes:
 async def run_read[R: (bytes, Replies, Serialized)](submit: Callable[[Read[R]], None], read: Read[R]) -> R:
     """Submit a read and return its reply. Raises what the read raises, or Status at its deadline.
 
-    The scheduler lifts the deadline of a read that it leaves to a worker, because a large range may rightly
-    take longer. That is why the deadline is checked again when it has passed.
+    The scheduler removes the deadline of a read that it hands to a worker, because a large range may
+    legitimately take longer. So when the original deadline passes, this function checks whether the read
+    still has one.
     """
     future: Future[R | Exception] = Future()
     read.done = future.set

@@ -5,10 +5,10 @@
                                            backpressure v    | resume
                                                          held
 
-A linearizable read joins a ReadIndex round that starts after it arrived (thesis §6.4); all reads that are
-waiting share the round. The round's index becomes the read's `min_applied_index`, and from there on it is
-treated like any other read. The event loop then attempts it on the current state, within a budget of rows.
-Only a read that exceeds this budget crosses a thread. `raftd.node.node` drives this module from its turns.
+A linearizable read joins a ReadIndex round that starts after the read arrived (thesis §6.4); all reads that
+are waiting share the round. The round's index becomes the read's `min_applied_index`, and from then on the
+read is treated like any other. The event loop attempts it on the current state, within a budget of rows. Only
+a read that exceeds this budget goes to a worker thread. `raftd.node.node` drives this module from its turns.
 """
 
 import math
@@ -38,7 +38,7 @@ from raftd.store import FATAL_STORE_ERRORS, CorruptRecord, Store
 from raftd.store.limits import BYTES_PER_ROW
 
 PENDING_READS_MAX: Final = OPERATIONS
-"""Further reads are refused."""
+"""While this many requests are pending, further reads are refused."""
 INLINE_ROWS_MAX: Final = 4096
 """The budget of a read on the event loop: about 5 ms, which is enough for a page of 1,000 keys."""
 SLICE_ROWS: Final = 8192
@@ -46,10 +46,10 @@ SLICE_ROWS: Final = 8192
 ROWS_PER_READ: Final = 32
 """What a read costs apart from its rows."""
 INLINE_RETRIES_MAX: Final = 32
-"""How often a read is attempted again after it has spent its budget on sorting unflushed keys. That is enough
-for full memtables."""
+"""How often a read is retried on the event loop after it has spent its budget on sorting unflushed keys. This
+many retries suffice to sort full memtables."""
 NETWORK_S_PER_ROUND: Final = 0.001
-"""One more round may be in flight for each such time that a round spends on the network."""
+"""For every this many seconds that a round spends on the network, one more round may be in flight."""
 
 
 class ReadScheduler:
@@ -74,7 +74,7 @@ class ReadScheduler:
         self.on_corruption: Callable[[CorruptRecord], None] = _raise
         """Called when a read meets a corrupt record. If it raises, the node ends."""
         self.network_s: Callable[[], float] = lambda: 0.0
-        """Returns the network's share of the time for a round."""
+        """Returns how much of a round's duration is spent on the network."""
         self._rounds_max = 1
         self._unsent = unsent
         self.slow_work = slow_work
@@ -134,11 +134,12 @@ class ReadScheduler:
         """Start one ReadIndex round for all reads that have arrived, if a leader is known. Without one,
         the serializable reads among them are answered from the state that this member has.
 
-        A read never joins a round that has begun. The leader may have chosen that round's index before a
-        write that was acknowledged before the read arrived, and the read would miss it.
+        A read never joins a round that has already begun. The leader may have chosen that round's index
+        before some write that was acknowledged before the read arrived, and the read would then miss that
+        write.
 
-        A round costs the cluster more than several small reads, so as in etcd, the reads that arrive during
-        one share the next. Only over a slow network do rounds overlap.
+        A round costs the cluster more than several small reads do. So, as in etcd, the reads that arrive
+        during one round share the next round. Rounds overlap only on a slow network.
         """
         if raft.leader is None and self._may_have_serializable:
             self._may_have_serializable = False
@@ -151,7 +152,7 @@ class ReadScheduler:
             raft.read_index(self._last_token)
 
     def on_round_ended(self, state: ReadState) -> None:
-        """Release the reads of a round. If it failed, they join a later one."""
+        """Release the reads of a round. If the round failed, they join a later one."""
         reads = self._rounds.pop(state.token)
         self._rounds_max = 1 + int(self.network_s() / NETWORK_S_PER_ROUND)
         if state.index is None:
@@ -245,13 +246,13 @@ class ReadScheduler:
         self._serve_on_loop()
 
     def _has_state(self, read: Read[Any]) -> bool:
-        """Return True if the read can start. If it lacks only a flush, request that."""
+        """Return True if the read can start. If it is only waiting for a flush, request the flush."""
         tables = self._tables
         if read.min_applied_index > tables.applied_index or read.min_revision > tables.applied_revision:
             return False
         if not read.needs_flush:
             return True
-        if read.min_revision:  # only indexes tell what is flushed
+        if read.min_revision:  # flushes are tracked by index, so convert the revision
             read.min_applied_index, read.min_revision = tables.applied_index, 0
         if read.min_applied_index <= tables.flushed_index:
             return True
@@ -261,12 +262,12 @@ class ReadScheduler:
         return False
 
     def _serve_on_loop(self) -> None:
-        """Run queued reads until the slice is used up. While a worker has the state, they wait for the turn
-        that follows its return.
+        """Run queued reads until the slice is used up. While a worker has the state, the reads wait for the
+        turn after the worker has returned it.
 
-        A read whose client has no capacity is held before it runs, not after, so that it takes no memory for
-        a reply. Running it later is safe, because its indexes are only a minimum: a newer state is as
-        correct.
+        A read whose client has no capacity is held before it runs, not after, so that no reply takes up
+        memory. Running the read later is safe, because its indexes are only a minimum: a newer state is
+        equally correct.
         """
         while self._for_loop and not self._applier.is_lent:
             if self._slice_rows >= SLICE_ROWS:
@@ -283,7 +284,7 @@ class ReadScheduler:
             elif (answer := self._attempt(read)) is not None:
                 self._answer(read, answer)
             elif self._applier.tables.has_sorted_keys and read.retries < INLINE_RETRIES_MAX:
-                # It may well be small, and a worker would begin by sorting all unflushed rows again.
+                # The read may well be small, and a worker would begin by sorting all unflushed rows again.
                 read.retries += 1
                 self._for_loop.put(read)
             else:
@@ -295,7 +296,7 @@ class ReadScheduler:
         try:
             answer = tables.attempt(INLINE_ROWS_MAX, partial(run_one, read, tables, Budget.INLINE))
         except FATAL_STORE_ERRORS:
-            return None  # on a worker, the same error stops the node rather than the caller's task
+            return None  # let a worker hit the error, which then stops the node rather than the caller's task
         self._slice_rows += ROWS_PER_READ + tables.rows_touched + reply_bytes(answer) // BYTES_PER_ROW
         tables.trim_read_cache()
         return answer

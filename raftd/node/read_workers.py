@@ -1,7 +1,7 @@
 """Runs the reads that are too large for the event loop: on worker threads, on a stable view of the state.
 
-A reply's size is unknown until it is built. One that does not fit in memory is discarded, and its read runs
-again later. Large replies stay in chunks, because joining 100 MB blocks the process for 50 ms.
+A reply's size is unknown until it is built. A reply that does not fit in memory is discarded, and its read
+runs again later. Large replies stay in chunks, because joining 100 MB blocks the process for 50 ms.
 """
 
 import math

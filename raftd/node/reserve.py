@@ -1,7 +1,7 @@
 """Keeps the cluster's own writes from using up the journal of a member whose disk is completely full.
 
-Such a member exits once its journal is full, and each entry takes a block of it. So while the cluster needs a
-member that is *on its reserve*:
+Such a member is *on its reserve*: each entry takes a block of its journal, and the member exits once the
+journal is full. So while the cluster needs a member that is on its reserve:
 
 - Cluster time stands still, so that nothing falls due: no checkpoint of leases, and no renewal of tokens.
 - Maintenance that can wait, such as compaction, waits for space.
@@ -25,7 +25,8 @@ PAUSE_SHARE: Final = 0.25
 
 
 class Reserve:
-    """`raftd.duties.alarms` says when it is in use."""
+    """Holds back the cluster's own writes while a member is on its reserve. `raftd.duties.alarms` calls
+    `set_in_use`."""
 
     def __init__(self, clock: ClusterClock) -> None:
         self.is_in_use = False
@@ -46,7 +47,8 @@ class Reserve:
             await self._waiters.park()
 
     async def wait_for_ration(self) -> None:
-        """Wait until an entry that cannot wait for space may be written. Then call `spend_ration`."""
+        """Wait until the next rationed write is allowed. This is for entries that cannot wait for space. Call
+        `spend_ration` when writing one."""
         with trio.move_on_at(self._next_write_at):
             await self.wait_for_space()
 

@@ -11,7 +11,7 @@ from raftd.serving.usage.slow_log import APPLY_S, SlowLog
 
 
 class SlowWork:
-    """The lines begin as etcd's do."""
+    """The log lines begin with the same words as etcd's."""
 
     def __init__(self, threshold_s: float = APPLY_S) -> None:
         self.log = SlowLog("apply request took too long", threshold_s)
@@ -23,7 +23,8 @@ class SlowWork:
             self._slow_entries[entry.index] = took_s
 
     def on_applied(self, entry: Entry, policy: Policy) -> None:
-        """Log a slow entry by its largest command that had to be evaluated, or else by its first change."""
+        """If an entry was slow, log it. The line describes its largest deferred command, or else its first
+        changed key."""
         took_s = self._slow_entries.pop(entry.index, 0.0)
         if not took_s or entry.kind is not EntryKind.COMMANDS or not self.log.is_due(""):
             return

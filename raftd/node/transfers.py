@@ -1,7 +1,7 @@
 """Counts a large transfer as contact between the leader and a follower.
 
-Heartbeats have connections of their own, but on a slow link they wait in the same queue as the entries, or
-are dropped from it. An election would only start the transfer over.
+Heartbeats have connections of their own, but on a slow link they wait in the same network queue as the
+entries, or are dropped from that queue. An election would only start the transfer over.
 
 As a result, a leader with a slow link remains the leader, and all writes are slow, unless the link drops the
 followers' replies for an election timeout.
@@ -14,7 +14,8 @@ from raftd.core.raft import Raft
 from raftd.core.ready import Role
 
 PROGRESS_BYTES: Final = 1500
-"""Fewer bytes are no progress: they may be pings, or the small messages with which a connection begins."""
+"""Fewer bytes than this do not count as progress: they may be pings, or the small messages with which a
+connection begins."""
 
 
 class Transfers:
@@ -25,7 +26,8 @@ class Transfers:
         self._bytes_from = bytes_from
         self._bytes_to = bytes_to
         self._totals: dict[int, int] = {}
-        """For each peer that is quiet: its total when it became so."""
+        """For each quiet peer: its byte count when it became quiet, or when its last progress was
+        reported."""
 
     def sample(self) -> None:
         """Call this after Raft's clock has advanced, and before its timers fire."""

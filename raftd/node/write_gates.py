@@ -4,7 +4,7 @@ import trio
 
 
 class WriteGates:
-    """`raftd.duties.alarms` sets them."""
+    """`raftd.duties.alarms` sets these attributes."""
 
     lacks_space = False
     """True if any member has the NOSPACE alarm, as far as this node knows. A leader then refuses commands

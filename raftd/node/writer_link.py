@@ -83,7 +83,7 @@ class WriterLink:
 
     @property
     def log_writes(self) -> tuple[int, int]:
-        """How many have been submitted, and how many have been taken as durable."""
+        """The number of log writes that have been submitted, and the number known to be durable."""
         return self._logged + len(self._log_writes), self._logged
 
     def start(self) -> None:
@@ -92,8 +92,8 @@ class WriterLink:
         def on_reports(reports: list[Report]) -> None:
             """Receive reports, on one of the writer's threads."""
             self._reports.append(reports)
-            # Set before checking what is awaited, which a turn may be changing concurrently. At worst that
-            # turn asks for another one.
+            # Set this before checking what is awaited, which a turn may be changing concurrently. At worst,
+            # that turn asks for one more turn.
             self._has_unseen_reports = True
             if self.is_log_awaited or not isinstance(reports[-1], Logged):
                 self._has_unseen_reports = False
