@@ -11,7 +11,8 @@ from raftd.kv.schema.write_set import GroupResults
 
 @dataclass(slots=True)
 class Applied:
-    """The effects of an entry or a batch: the results of each group, in order, and what the node needs.
+    """The effects of an entry or a batch: the results of each group, in order, and the changes that the node
+    must know of.
 
     A result is the same on every node. Its `body` is the serialized etcd response, with only the revision in
     its header; the answering node adds the rest (`raftd.shared.session.fast_codec.NodeFields`).
@@ -19,7 +20,8 @@ class Applied:
 
     results: Sequence[GroupResults]
     first_revision: int
-    """The entry created the revisions from this one through `revision`; none if this one is higher."""
+    """The entry created the revisions from `first_revision` through `revision`. If it created none,
+    `first_revision` is the higher of the two."""
     revision: int
     """The store's revision after the entry."""
     compacted_revision: int
@@ -43,8 +45,8 @@ class Applied:
     policy: Policy | None = None
     """Users, roles and permissions after the entry; None for an entry without commands."""
     divergence: Divergence | None = None
-    """Set if the entry did not fit the tables. It was applied as far as possible, and its results are not to
-    be trusted."""
+    """Set if the entry was inconsistent with the tables. The entry was applied as far as possible, and its
+    results are not to be trusted."""
     renewed_tokens: Sequence[bytes] = ()
     """The digests of the tokens that were in use (`raftd.kv.auth.token_renewals`)."""
     is_deleting: bool = False
@@ -52,5 +54,5 @@ class Applied:
     awaits_pruning: bool = False
     """See `State`."""
     removed_bytes: int | None = None
-    """The size of the rows that the entry's compaction steps have removed from table `revisions`. None if it
-    has no such step."""
+    """The size of the rows that the entry's compaction steps have removed from table `revisions`. None if the
+    entry has no such step."""

@@ -3,8 +3,8 @@
 Every command gets a `Result`. An invalid request gets etcd's code and text, and changes nothing.
 
 A bug that a command triggers becomes a `Result` too. Every node executes the same command, so crashing would
-bring down all of them, again at each restart. Instead that one command is rolled back and the rest of the
-entry is applied. All nodes reach the same result as long as they run the same release.
+bring down all nodes, and do so again at each restart. Instead that one command is rolled back and the rest of
+the entry is applied. All nodes reach the same result as long as they run the same release.
 """
 
 import traceback
@@ -122,10 +122,11 @@ class EntryApplier:
         return self._store.deleted
 
     def run(self, payloads: Sequence[Payload]) -> list[GroupResults]:
-        """Apply the payloads and return the results of each group, those of a payload's write sets first.
+        """Apply the payloads and return the results of each group. Within a payload, the write sets' results
+        come first.
 
-        A divergence does not stop the entry. It is only reported, at the end, because a deletion of a key
-        that this member lacks shows only when the batch is written.
+        A divergence does not stop the entry, and is only reported at the end, because the deletion of a key
+        that this member lacks is noticed only when the batch is written.
         """
         results: list[GroupResults] = []
         for payload in payloads:
@@ -137,8 +138,8 @@ class EntryApplier:
         return results
 
     def _apply_payload(self, payload: Payload) -> list[GroupResults]:
-        """Members batch entries differently, and their tables must be equal. So sessions expire and are saved
-        entry by entry."""
+        """Apply one entry's payload. Sessions are expired and saved for each entry rather than for each
+        batch, because members batch entries differently and their tables must still be equal."""
         self._state.cluster_time_ms = max(self._state.cluster_time_ms, payload.cluster_time_ms)
         self._sessions.expire()
         revision = self._state.revision + self._batch.revisions
@@ -198,8 +199,8 @@ class EntryApplier:
             sessions.acknowledge(session, group.first_outstanding)
             has_keys = bool(group.keys) and all(group.keys) and not self.policy.enabled
             if has_keys and sessions.are_new(session, group.sequences):
-                # Such a group is stored as one result. Every release must do so, or members that apply the
-                # same log would have different tables.
+                # A group of only new, plain puts is stored as one result. Every release must do so, or
+                # members that apply the same log would have different tables.
                 puts = WriteSet(session_id, 0, group.sequences, group.keys, group.requests)
                 written = self._apply_write_set(puts)
                 self.highest_numbers.append(session.highest)
@@ -234,9 +235,9 @@ class EntryApplier:
         """Execute one command, and return its result. It takes effect entirely or not at all.
 
         A refusal needs no undoing, because every command makes all its checks before its first write. A bug
-        can strike halfway, so everything that a command may change is saved first. Every node meets the same
-        bug at the same command; if that stopped them, the cluster could never get past this entry. So the
-        command is undone, and its result is an error.
+        can occur halfway, so everything that a command may change is saved first. Every node hits the same
+        bug at the same command; if the bug stopped the nodes, the cluster could never get past this entry. So
+        the command is undone, and its result is an error.
         """
         if not key:
             self._write_batch()

@@ -1,5 +1,5 @@
-"""Which entries can share a batch, and which take long to apply even if they touch few rows. A transaction
-can bound the rows itself."""
+"""Decides which entries can share a batch, and which take long to apply even if they touch few rows. The
+number of rows is bounded separately, by `WriteTransaction.attempt`."""
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
@@ -10,22 +10,24 @@ from raftd.kv.schema.log_entry import Kind, Payload
 from raftd.shared.budgets import SMALL_BYTES
 
 _SLOW_KINDS: Final = frozenset({Kind.AUTH, Kind.RENEW_TOKENS})
-"""Commands that take milliseconds as a rule."""
+"""Commands that usually take milliseconds."""
 _COMPACTING: Final = (int(Kind.COMPACT), int(Kind.COMPACT_STEP))
 COMPACTION_STEPS_MAX: Final = 2
-"""An entry with more steps is slow. The leader spreads them, so they meet only when entries are far apart."""
+"""An entry with more compaction steps than this is slow. The leader spreads the steps out, so several end up
+in one entry only when entries are far apart."""
 _TXN: Final = int(Kind.TXN)
 PARSED_BYTES_MAX: Final = SMALL_BYTES
 """Transactions of this size may have two thousand operations, which take 10 µs each to parse and check."""
 BATCH_KEYS_MAX: Final = 64
 BATCH_BYTES_MAX: Final = SMALL_BYTES
-"""Beyond these sizes, the fixed cost of applying hardly counts."""
+"""The limits of a batch. Beyond these sizes batching gains little, because the fixed cost of applying hardly
+counts."""
 
 
 class EntryCost(NamedTuple):
     is_slow: bool
     compaction_steps: int
-    """The command that begins a compaction takes its first step."""
+    """This includes the command that begins a compaction, which runs the first step."""
 
 
 def leading_batch(entries: Iterable[Entry]) -> list[DecodedEntry]:

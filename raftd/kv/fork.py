@@ -1,5 +1,4 @@
-"""The changes with which a new lineage begins in the tables of a stopped member
-(`raftd.shared.lineage`)."""
+"""Changes the tables of a stopped member to begin a new lineage (`raftd.shared.lineage`)."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -34,8 +33,8 @@ def ancestors_row(ancestors: Sequence[Fork]) -> tuple[tuple[int, ...], ...]:
 
 
 def begin_lineage(transaction: Transaction, lineage: Lineage) -> None:
-    """Record a new lineage's ancestors, and revoke all tokens: the parent may have revoked some after the
-    fork."""
+    """Record a new lineage's ancestors, and revoke all tokens, because the parent lineage may have revoked
+    some of them after the fork."""
     transaction.put(STATE, ANCESTORS_KEY, ancestors_row(lineage.ancestors))
     state = State.load(transaction)
     policy = Policies().of(transaction, state)

@@ -1,7 +1,7 @@
 """The limits that affect the results of commands.
 
 `LIMITS` is part of the replicated state's definition: all nodes of a cluster must apply entries with the same
-values, so it is not configurable. What a node admits to the log is that node's own choice (`ADMITTED`).
+values, so it is not configurable. Each node decides for itself what it admits to the log (`ADMITTED`).
 """
 
 from dataclasses import dataclass, replace
@@ -28,8 +28,8 @@ class Limits:
     read_row_bytes: int = 128
     """The charge against `max_read_bytes` for each row that a delete reads for its reply."""
     applied_row_bytes: int = 2048
-    """The charge for each other row that a transaction reads. It keeps the entry from holding up the next
-    ones for more than about 0.1 s."""
+    """The charge for any other row that a transaction reads. It keeps the entry from holding up later entries
+    for more than about 0.1 s."""
 
     min_lease_ttl_s: int = 2
     """Shorter TTLs are raised to this, etcd's minimum at its default election timeout. It cannot depend on
@@ -49,8 +49,8 @@ class Limits:
     """A step also ends once it has examined or removed this many bytes, because LMDB frees the pages of large
     values within one transaction."""
     compaction_step_links: int = 192
-    """A step also ends once it has this many trie links to examine, which fit into an entry's budget on the
-    event loop. It never divides the path of one key."""
+    """A step also ends once it has this many trie links to examine, a number that fits into an entry's budget
+    on the event loop. The path of one key is never split between steps."""
 
     max_policy_bytes: int = 4 * 1024 * 1024
     """Users, roles and permissions are stored as one row, which each change rewrites."""
@@ -69,7 +69,8 @@ class Limits:
     session_window_commands: int = 4096
     """A command whose number is this far beyond the session's first outstanding one is refused."""
     max_kept_result_bytes: int = 256 * 1024
-    """A larger reply is not stored for retries, which are answered "applied at revision R, reply gone"."""
+    """A larger reply is not stored. A retry of its command is answered with "applied at revision R, reply
+    gone"."""
     max_kept_session_bytes: int = 8 * 1024 * 1024
     """A session that stores this many bytes of replies stores no more."""
 

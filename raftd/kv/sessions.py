@@ -87,7 +87,7 @@ class Session:
         self.highest = highest
         self.rows = list(rows)
         self.user = user
-        """The user who registered it. No other user gets its results."""
+        """The user who registered the session. No other user gets its results."""
         self.fresh: dict[int, ResultFields] = {}
         """Results from the current entry, by number."""
         self.written: list[Written] = []
@@ -218,10 +218,10 @@ class SessionTable:
                 continue
             key = _be8(session.id)
             if session.fresh or session.written:
-                highest = max([*session.fresh, *(max(each.sequences) for each in session.written)])
+                highest = max([*session.fresh, *(max(run.sequences) for run in session.written)])
                 results = tuple(session.fresh.values())
-                together = tuple((each.sequences, each.first_revision) for each in session.written)
-                self._transaction.insert(RESULTS, key + _be8(highest), results + together)
+                runs = tuple((run.sequences, run.first_revision) for run in session.written)
+                self._transaction.insert(RESULTS, key + _be8(highest), results + runs)
                 insort(session.rows, (highest, sum(len(body) for _, _, _, _, body, _ in results)))
             row = (
                 session.first_outstanding,
@@ -270,7 +270,7 @@ def results_in(session: int, row: Sequence[Any]) -> dict[int, ResultFields]:
 
 
 def _by_number(written: Sequence[Written]) -> dict[int, ResultFields]:
-    return {result.sequence: result for each in written for result in each.results()}
+    return {result.sequence: result for run in written for result in run.results()}
 
 
 def _age(session: Session) -> bytes:
@@ -278,8 +278,9 @@ def _age(session: Session) -> bytes:
 
 
 def _with_reason(stored: ResultFields) -> ResultFields:
-    """Mark a result whose body was dropped: no other is stored with an unknown outcome. The reason itself is
-    not stored, because members of all releases must have equal tables."""
+    """If a stored result's body was dropped, add the reason REPLY_LOST. Only such results are stored with an
+    unknown outcome. The reason itself is not stored, because members of all releases must have equal
+    tables."""
     session, sequence, code, text, _, outcome = stored
     if outcome != Outcome.UNKNOWN:
         return stored

@@ -79,7 +79,7 @@ class StateMachine:
         policy = None
         divergence = None
         if entry.kind is EntryKind.COMMANDS:
-            payloads = [each.payload for each in batch if each.payload is not None]
+            payloads = [decoded.payload for decoded in batch if decoded.payload is not None]
             applier = EntryApplier(
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )
@@ -118,8 +118,8 @@ class StateMachine:
         return bool(State.load(reader).deletions)
 
     def background_step(self, transaction: Transaction) -> bool:
-        """Run the next step of a lazy deletion, and return True if more remain. No reader can see a
-        difference."""
+        """Run the next step of a lazy deletion, and return True if more steps remain. A step is invisible to
+        readers."""
         state = State.load(transaction)
         if not state.deletions:
             return False

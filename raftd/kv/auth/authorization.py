@@ -30,8 +30,8 @@ _FREE: Final = frozenset(
 class Authorizer:
     """Authorizes one user's requests while authentication is enabled. The checks raise Status.
 
-    An empty user is an unauthenticated caller. `view` is needed to find the keys of a lease; without it or
-    `is_lease_within`, which stands in for the view's method, only root may use leases.
+    An empty user is an unauthenticated caller. Checking a lease's keys needs either `view`, or
+    `is_lease_within` as a substitute for `View.is_lease_within`. With neither, only root may use leases.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Authorizer:
             raise _denied()
 
     def forbidden(self, access: Access, keys: Iterable[bytes]) -> list[bytes]:
-        """Return those of the keys to which the user lacks this access."""
+        """Return the keys to which the user lacks this access."""
         self.check_signed_in()
         return (
             []
@@ -96,7 +96,7 @@ class Authorizer:
             raise _denied()  # compactions and auth changes are for root only
 
     def check_txn(self, request: rpc_pb2.TxnRequest) -> None:
-        """Authorize both branches: even which one is taken would reveal something."""
+        """Authorize both branches, because even which branch is taken would reveal something."""
         self.check_signed_in()
         if self._is_root:
             return
@@ -116,7 +116,7 @@ class Authorizer:
         self._check_lease(Access.WRITE, lease)
 
     def check_leases(self) -> None:
-        """Listing leases needs permission to read the keys of all of them."""
+        """Listing leases needs permission to read the keys of every lease."""
         self.check_signed_in()
         if not self._is_root and self._view is not None:
             for lease in self._view.all_leases():

@@ -1,8 +1,8 @@
 """Applies changes of users, roles and permissions, with etcd's rules and errors.
 
 A command of kind AUTH holds the name of a method of etcd's Auth service and its request. The node that
-received it has replaced the password by its hash (`raftd.services.auth.service`), so no password enters the
-log.
+received the request has replaced the password by its hash (`raftd.services.auth.service`), so no password
+enters the log.
 """
 
 from base64 import b64decode
@@ -19,7 +19,8 @@ from raftd.shared.encoding.msgpack_packer import pack, unpack
 from raftd.shared.pb import auth_pb2
 
 SET_TOKEN_KEY: Final = "SetTokenKey"
-"""Our own method, not etcd's. Its request is the signing key; only the first one takes effect."""
+"""Our own method, not etcd's. Its request is the signing key, and it has no effect if a key is already
+set."""
 
 
 def encode_change(method: str, request: bytes) -> bytes:

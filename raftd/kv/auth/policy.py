@@ -21,8 +21,9 @@ ROOT: Final = "root"
 """The user who must exist before authentication is enabled, and the role that may do everything."""
 POLICY_VERSION: Final = 2
 """The version selects the rules by which commands are applied, so all members must switch at the same entry:
-the first one of kind RENEW_TOKENS. Since version 2 an empty range is permitted where its first key is, names
-may contain NUL, disabling authentication revokes all tokens, and the policy may be larger."""
+the first one of kind RENEW_TOKENS. Since version 2, an empty range is permitted if its start key is
+permitted, names may contain NUL, disabling authentication revokes all tokens, and the policy may be
+larger."""
 POLICIES_CACHED: Final = 4
 _SEPARATOR: Final = "\0"
 
@@ -66,8 +67,8 @@ class Policy:
     """The key with which members sign tokens; empty until authentication is enabled."""
     version: int = 1
     """See `POLICY_VERSION`; it is also the format of the row."""
-    # The caches are not arguments of the constructor, so `dataclasses.replace` cannot copy them: a cache
-    # that outlived its policy would make the result of a command depend on what this member was asked before.
+    # The caches are not arguments of the constructor, so that `dataclasses.replace` cannot copy them. A cache
+    # that outlived its policy would make the result of a command depend on this member's earlier requests.
     _ranges: dict[tuple[str, int], list[KeyRange]] = field(
         default_factory=dict, init=False, compare=False, repr=False
     )
@@ -89,16 +90,16 @@ class Policy:
         return cls(
             enabled,
             revision,
-            {name: User(password, tuple(its_roles)) for name, password, its_roles in users},
+            {name: User(password, tuple(role_names)) for name, password, role_names in users},
             {name: tuple(Permission(*fields) for fields in permissions) for name, permissions in roles},
             token_key,
             version,
         )
 
     def signed_in(self, name: str, *, with_token_key: bool = False) -> str:
-        """Return the `user` string for someone who has presented a password or a token. A new password
-        invalidates it, and `with_token_key` so does a new token key. A node that lags may still admit such a
-        token, so the check is repeated where the request is executed."""
+        """Return the `user` string for someone who has presented a password or a token. The string becomes
+        invalid when the password changes and, `with_token_key`, when the token key changes. A node that lags
+        may still admit an outdated token, so the check is repeated where the request is executed."""
         key = _fingerprint(self.token_key) if with_token_key else ""
         return f"{name}{_SEPARATOR}{_fingerprint(self.users[name].password)}{key}"
 
@@ -167,8 +168,8 @@ def _fingerprint(secret: bytes) -> str:
 
 
 class Policies:
-    """Reads the policies of one store. The cache is keyed by `State.policy_changes`, which identifies a row;
-    it holds several, because views lag behind the applied state."""
+    """Reads and caches the policies of one store. The cache is keyed by `State.policy_changes`, which
+    identifies a version of the row. It holds several policies, because views lag behind the applied state."""
 
     def __init__(self) -> None:
         self._cached: dict[int, Policy] = {}
@@ -179,6 +180,6 @@ class Policies:
         policy = self._cached.get(changes)
         if policy is None:
             policy = Policy.of_row(reader.get(STATE, POLICY_KEY)) if changes else Policy()
-            # Replaced as a whole: other threads may be reading it.
+            # Replace the cache as a whole, because other threads may be reading it.
             self._cached = dict([*self._cached.items(), (changes, policy)][-POLICIES_CACHED:])
         return policy

@@ -1,7 +1,7 @@
 """Token renewals: the replicated record of which tokens are in use.
 
-A token carries a signed expiry. A member that sees it in use later writes a RENEW_TOKENS command, at most
-once per hour and token, and every member then accepts it for another day:
+A token carries a signed expiry. A member that later sees the token in use writes a RENEW_TOKENS command, at
+most once per hour and token. Every member then accepts the token for another day:
 
     state  b"token/" + digest of the token  ->  expiry, in seconds of cluster time
 

@@ -7,13 +7,14 @@ proposer-evaluated KV does. Replies go out as soon as a majority has the entry, 
     command -> evaluate -> write set -> log -> commit -> reply      small commands that succeed
     command ---------------------------> log -> commit -> apply: evaluate -> reply      everything else
 
-A small command writes single keys, and reads at most short ranges. The others (range deletions, leases,
-compactions) and all refusals are *deferred* to apply time.
+A *small* command writes single keys, and reads at most short ranges. All other commands (range deletions,
+leases, compactions), and any command that is refused, are *deferred* to apply time.
 
 Invariants:
 - `revision` is None whenever the state after the last proposed entry is unknown: until the no-op of the term
   is applied, and while a deferred command that may change keys is unapplied. Nothing is evaluated then.
-- A command is evaluated only if its session is known to exist and its number to be new, so never a retry.
+- A command is evaluated only if its session is known to exist and its number is known to be new. So a retry
+  is never evaluated.
 - On stepping down everything is forgotten, because the leader's entries may be overwritten.
 """
 
@@ -68,8 +69,8 @@ class Evaluator:
         self.revision: int | None = None
         self._keys = keys
         self.policy = policy or Policy()
-        """The policy after the last applied entry. A change of it must be applied before anything else is
-        evaluated."""
+        """The policy after the last applied entry. A change of the policy must be applied before anything
+        else is evaluated."""
         self.bugs: list[str] = []
         """Tracebacks of commands that were deferred because evaluating them hit a bug."""
         self._limits = limits
@@ -77,7 +78,7 @@ class Evaluator:
         self._deferred_index = 0
         """The last entry that must be applied before the state is known."""
         self._sessions: dict[int, _Session] = {}
-        """The least recently used come first."""
+        """The known sessions, least recently used first."""
         self._sessions_in_log: dict[int, int] = {}
         """Sessions whose state will be known once an entry is applied, with the index of that entry."""
         self._session_count_max = 0
@@ -85,7 +86,7 @@ class Evaluator:
         self._registered_index = 0
         """The last entry that registers a session."""
         self._evicting_index = 0
-        """The last entry that may evict a session to do so."""
+        """The last entry that may evict a session in order to register another."""
 
     def on_step_down(self) -> None:
         """Forget all state: the node has lost leadership or changed its term, so its entries may be lost."""
@@ -100,8 +101,8 @@ class Evaluator:
         self._is_leader = True
 
     def forget_last(self, index: int) -> None:
-        """Discard what was evaluated, because it could not be proposed or does not fit the tables. Evaluation
-        resumes when the entry at `index` has been applied."""
+        """Discard what was evaluated, because it could not be proposed or is inconsistent with the tables.
+        Evaluation resumes when the entry at `index` has been applied."""
         self._reset(max(index, self._deferred_index))
 
     def _reset(self, deferred_index: int) -> None:
@@ -182,8 +183,9 @@ class Evaluator:
         of its commands is a retry.
 
         A write set is applied unconditionally, so deduplication has to happen here, without the stored
-        results. In any doubt the session is forgotten: this group and the session's later ones are deferred,
-        and meet the real session table at apply time. `learn_sessions` then makes the session known again.
+        results. If there is any doubt, the session is forgotten: this group and the session's later groups
+        are deferred, and are checked against the real session table at apply time. `learn_sessions` then
+        makes the session known again.
         """
         if not group.session:
             return True
@@ -196,8 +198,8 @@ class Evaluator:
         ):
             return False
         limits = self._limits
-        # Another group may already have acknowledged more. The window then reaches further than assumed here,
-        # which is safe.
+        # Another group may already have acknowledged more results. The session's real window then reaches
+        # further than is assumed here, which is safe.
         highest = max(known.highest, group.first_outstanding - 1)
         if cluster_time_ms - known.used_ms >= limits.session_idle_ms - limits.session_touch_ms or not are_new(
             group.sequences, group.first_outstanding, highest, limits

@@ -65,7 +65,8 @@ class _ViewKeySpace(KeySpace):
             revision = 0 if operation.request is None else operation.request.revision
             if revision > self._view.revision:
                 raise FUTURE_REVISION.status()
-            # Unlike a standalone Range, this also refuses revisions below -1, "never compacted".
+            # Unlike a standalone Range, this also refuses a revision below -1, which is the compacted
+            # revision of a store that was never compacted.
             if revision != 0 and revision < self._view.compacted_revision:
                 raise COMPACTED.status()
 
@@ -79,8 +80,9 @@ class _ViewKeySpace(KeySpace):
 
 
 class _StoreKeySpace(_ViewKeySpace):
-    """Buffers the write set until the command reads again: writing puts in a batch costs a fifth of writing
-    them one by one. The command holds up all later ones, so its reads have a budget."""
+    """The key space of a write at apply time. It buffers the write set until the command reads again, because
+    writing puts in a batch costs a fifth of writing them one by one. The command holds up all later commands,
+    so its reads have a budget."""
 
     def __init__(self, store: MvccStore, limits: Limits, eager_delete_max: float) -> None:
         super().__init__(store, math.inf, math.inf)
@@ -153,8 +155,8 @@ class _StoreKeySpace(_ViewKeySpace):
 
 
 class _StandaloneKeySpace(_StoreKeySpace):
-    """A standalone delete reads its reply before it changes anything. So it is charged while it reads, which
-    saves reading everything twice."""
+    """The key space of a standalone put or delete. Such a delete reads its reply before it changes anything,
+    so it can be charged while it reads instead of in advance. That saves reading everything twice."""
 
     def admit(self, operations: list[Operation]) -> None:
         pass

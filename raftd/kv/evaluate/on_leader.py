@@ -19,12 +19,13 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only, single_key_response
 
 COPIED_BYTES_MAX: Final = 256 * 1024
-"""Bytes of existing values that one group's write set and replies may copy into the log."""
+"""The most bytes of existing values that one group's write set and replies may copy into the log."""
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Bytes of values that one command may read here. Its budget at apply time is far larger."""
+"""The most bytes of values that one command may read on the leader. Its budget at apply time is far
+larger."""
 PARSED_BYTES_MAX: Final = 4096
-"""A transaction that needs protobuf, for example because it has a range, is evaluated here up to this
-size."""
+"""A transaction that the fast parser cannot handle, for example because it has a range, is parsed with
+protobuf and evaluated here only up to this size."""
 
 _TXN: Final = int(Kind.TXN)
 
@@ -36,8 +37,8 @@ class _Deferred(Exception):
 def evaluate_group(group: Group, state: ProposedState, revision: int, bugs: list[str]) -> WriteSet | None:
     """Evaluate as many leading commands of a group as possible, and add their changes to `state`.
 
-    Return their write set, or None if there are none. `revision` is the one before the group. The traceback
-    of an unexpected error is appended to `bugs`.
+    Return the write set of the evaluated commands, or None if there are none. `revision` is the revision
+    before the group. The traceback of an unexpected error is appended to `bugs`.
     """
     keys = _LeaderKeySpace(state, revision)
     changes: list[Change] = []
@@ -88,7 +89,7 @@ def _parse_small_txn(kind: int, request: bytes) -> Txn:
     if kind != _TXN or len(request) > PARSED_BYTES_MAX:
         raise _Deferred
     txn = txn_of(rpc_pb2.TxnRequest.FromString(request))
-    # Only without nesting does validation guarantee that no key changes twice.
+    # Validation guarantees that no key changes twice only if there is no nesting.
     if any(operation.kind == TXN for operation in txn.success + txn.failure):
         raise _Deferred
     return txn

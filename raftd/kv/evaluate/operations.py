@@ -26,8 +26,8 @@ _TARGETS: Final[dict[int, Callable[[object], Any]]] = {
 
 
 def target_field(target: int, message: object) -> int | bytes:
-    """Return the field that a compare target names, of a key's version or of etcd's Compare. As in etcd, an
-    unknown target reads as 0 on both sides."""
+    """Return the field that a compare target names. `message` is a key's version, or etcd's Compare. As in
+    etcd, an unknown target reads as 0 on both sides."""
     getter = _TARGETS.get(target)
     field: int | bytes = 0 if getter is None else getter(message)
     return field

@@ -1,8 +1,8 @@
 """Fast path for parsing single-key writes: puts, deletes, and transactions of those and of gets.
 
-protobuf takes 20 µs to parse a Kubernetes update, as long as all the leader's other work on it. This parser
-accepts only requests in canonical encoding: fields in order, and no negative numbers. Anything else is left
-to protobuf, and is evaluated at apply time. The rules for both are in `raftd.kv.requests.validation`.
+protobuf takes 20 µs to parse a Kubernetes update, which is as long as all the leader's other work on that
+update. This parser accepts only requests in canonical encoding: fields in order, and no negative numbers.
+Anything else is left to protobuf. The validation rules for both are in `raftd.kv.requests.validation`.
 
 Tests compare this parser with protobuf.
 """

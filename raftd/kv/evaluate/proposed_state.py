@@ -1,7 +1,7 @@
 """The keys as they will be after the leader's last entry: the applied state, plus the write sets in flight.
 
-`raftd.kv.evaluate.evaluator` owns it, on the Trio thread. It evaluates nothing while a deferred command that
-may change keys is unapplied, so write sets are all that the applied state can lack.
+`raftd.kv.evaluate.evaluator` owns this state, on the Trio thread. The evaluator stops while a deferred
+command that may change keys is unapplied, so write sets are all that the applied state can lack.
 """
 
 from bisect import bisect_right
@@ -17,20 +17,23 @@ from raftd.kv.schema.write_batch import Change
 from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 
 TURN_READ_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Bytes of applied values that the leader looks up in one turn: about 5 ms. After half of them, further
-groups wait for the next turn. If one group uses up the other half too, the rest of it is deferred."""
+"""The most bytes of applied values that the leader looks up in one turn: about 5 ms. Once half of this budget
+is used, further groups wait for the next turn. If one group uses up the other half too, the rest of that
+group is deferred."""
 LOOKUPS_PER_VIEW: Final = 64
-"""After this many, the view is asked for again, because the lookups may have met a cold page cache."""
+"""After this many lookups, the view is requested again, because the page cache may have turned out to be
+cold."""
 SHORT_RANGE_KEYS_MAX: Final = 128
 SCAN_ROWS_MAX: Final = 512
 """A range with more keys, or a scan that touches more rows, such as tombstones, is left to apply time."""
 SCANNED_ROW_BYTES: Final = 3072
-"""What a scanned row counts towards the turn's budget; so do `CHANGES_PER_ROW` changes in flight."""
+"""What a scanned row costs in the turn's budget. Every `CHANGES_PER_ROW` changes in flight cost as much as
+one row."""
 CHANGES_PER_ROW: Final = 16
 
 Attempt = Callable[[int, Callable[[], None]], int | None]
-"""Runs a read of the applied state, and returns how many rows it has touched. Returns None if it was ended
-because it exceeded the given number of rows, or had to wait for the disk."""
+"""Runs a read of the applied state, and returns how many rows the read has touched. Returns None if the read
+was stopped because it exceeded the given number of rows, or had to wait for the disk."""
 
 _ABSENT: Final = Version()
 _revision_of: Final[Callable[[Change], int]] = attrgetter("revision")
@@ -53,7 +56,8 @@ class ProposedState:
         """The latest versions of the keys in `_indexed`."""
         self._indexed: deque[Change] = deque()
         self._unindexed: list[Change] = []
-        """The changes since the last lookup. Plain puts need none, so they are never indexed."""
+        """The changes since the last lookup. A workload of plain puts makes no lookups, so its changes are
+        never indexed."""
         self._read_bytes = self._view_lookups = 0
 
     def begin_turn(self) -> None:
@@ -110,7 +114,8 @@ class ProposedState:
         return version
 
     def has_lease(self, lease: int) -> bool:
-        """Return True if a lease certainly exists. False may be stale while its grant is in flight."""
+        """Return True if a lease certainly exists. The result may be False for a lease whose grant is still
+        in flight."""
         assert self._view is not None
         return self._view.lease_exists(lease)
 
@@ -121,8 +126,8 @@ class ProposedState:
         return self._after(change, self._view)
 
     def short_range(self, key: bytes, range_end: bytes, changes: list[Change]) -> dict[bytes, KeyRow] | None:
-        """Return the keys that a range would have after `changes`, with their metadata; None if it is
-        long."""
+        """Return the keys that a range would have after `changes`, with their metadata; None if the range has
+        too many keys."""
         assert self._view is not None
         view, keys = self._view, range_of(key, range_end)
         self._index(view)
@@ -139,8 +144,8 @@ class ProposedState:
         return key_rows if len(key_rows) <= SHORT_RANGE_KEYS_MAX else None
 
     def is_lease_within(self, lease: int, ranges: list[KeyRange]) -> bool:
-        """Return True if all keys of a lease certainly lie within these merged ranges. This counts keys that
-        are just leaving the lease. It begins its own lookups."""
+        """Return True if all keys of a lease certainly lie within these merged ranges. Keys that changes in
+        flight detach from the lease still count. This method calls `begin_lookups` itself."""
         if not self.begin_lookups():
             return False
         view = self._view

@@ -30,9 +30,9 @@ class ReadBudget:
     """Adds up what a transaction will read, operation by operation. Methods raise Status when the total may
     exceed the limit.
 
-    They scan the store as it is before the transaction and charge for every row, including rows that the
-    reply will omit. They also allow for the transaction's own earlier changes: the keys it has put and, for a
-    range with a limit, one more key for each that it has deleted.
+    The methods scan the store as it is before the transaction, and charge for every row, including rows that
+    the reply will omit. They also allow for the transaction's own earlier changes: the keys that it has put
+    and, for a range with a limit, one more key for each key that it has deleted.
     """
 
     def __init__(self, view: MvccStore, limits: Limits) -> None:
@@ -67,8 +67,8 @@ class ReadBudget:
         self._put_bytes += len(request.key) + len(request.value)
 
     def delete_range(self, request: Operation) -> None:
-        """Charge for a delete's reply, and for a second range delete, which may scan the same rows again. The
-        rows that it removes are free, because each is removed only once."""
+        """Charge for a delete's reply, and for any range delete after the first, which may scan the same rows
+        again. Removing rows is free, because each row is removed only once."""
         if request.prev_kv or (request.range_end and self._has_deleted_range):
             values = _ALL_VALUES if request.prev_kv else 0
             self._charge_scan(
@@ -115,8 +115,8 @@ class ReadBudget:
             return
         order = self._put_in_order
         end = len(order) if keys.end is None else bisect_left(order, keys.end)
-        on_row = max(0, end - bisect_left(order, keys.start))
-        self._spend(on_row * self._row_bytes + (self._put_bytes if on_row and values else 0))
+        put_count = max(0, end - bisect_left(order, keys.start))
+        self._spend(put_count * self._row_bytes + (self._put_bytes if put_count and values else 0))
 
     def _spend(self, count_bytes: int) -> None:
         self._left_bytes -= count_bytes

@@ -164,8 +164,9 @@ def _check_puts(operations: list[Operation], keys: KeySpace) -> None:
             _check_key(operation, keys, deleted_from)
             _check_lease(operation, keys)
         elif operation.range_end == b"\x00":
-            # Validation lets a put follow only this kind of delete of its key. etcd 3.4 panics if that put
-            # has ignore_value; here it is refused like any other put of a missing key.
+            # This is the only kind of delete after which validation allows a put of a deleted key. etcd 3.4
+            # panics if that put has ignore_value; here it is refused like any other such put of a missing
+            # key.
             deleted_from = operation.key if deleted_from is None else min(deleted_from, operation.key)
 
 

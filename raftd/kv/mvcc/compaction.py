@@ -71,7 +71,7 @@ def step_compaction(transaction: Transaction, state: State, limits: Limits) -> i
 def _remove_old_versions(transaction: Transaction, state: State, limits: Limits) -> int:
     start = revision_key_of(state.compaction_main, state.compaction_sub)
     advance_for_compaction(transaction, state, start, limits.compaction_step_rows + 1)
-    revision_keys, rows, end = _written(transaction, state, limits)
+    revision_keys, rows, end = _rows_to_examine(transaction, state, limits)
     at_compacted = revision_key_of(state.compacted_revision, 0)
     old_versions: dict[bytes, Any] = {}
     dropped: dict[bytes, Any] = {}
@@ -86,7 +86,7 @@ def _remove_old_versions(transaction: Transaction, state: State, limits: Limits)
             break
         if number % _BATCH_ROWS == 0:
             old_versions = _removable(transaction, predecessors[number : number + _BATCH_ROWS], at_compacted)
-        # An earlier compaction may have removed it already.
+        # An earlier compaction may have removed the predecessor already.
         if (version := old_versions.get(predecessor)) is not None and predecessor not in dropped:
             dropped[predecessor] = version
             size.add(version)
@@ -109,29 +109,29 @@ class _SizeLimit:
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
-        self._most_bytes = self._counted_bytes = 0
+        self._upper_bound_bytes = self._counted_bytes = 0
         self._not_counted: list[bytes] = []
         self.is_reached = limit_bytes <= 0
 
     def add(self, version: bytes) -> None:
-        self._most_bytes += len(version)
+        self._upper_bound_bytes += len(version)
         self._not_counted.append(version)
-        if self._most_bytes >= self._limit_bytes:
+        if self._upper_bound_bytes >= self._limit_bytes:
             self._counted_bytes += sum(map(size_bytes, self._not_counted))
             self._not_counted.clear()
-            self._most_bytes = self._counted_bytes
-            self.is_reached = self._most_bytes >= self._limit_bytes
+            self._upper_bound_bytes = self._counted_bytes
+            self.is_reached = self._upper_bound_bytes >= self._limit_bytes
 
 
-def _written(
+def _rows_to_examine(
     transaction: Transaction, state: State, limits: Limits
 ) -> tuple[list[bytes], list[bytes], bytes]:
     """Return the revision keys and the rows that this step examines, and the revision key that follows
     them."""
     start = revision_key_of(state.compaction_main, state.compaction_sub)
     end = revision_key_of(state.compacted_revision + 1, 0)
-    # A scan first sorts the unflushed rows of its whole range. Each revision has a row, so the nearer range
-    # suffices unless a restore has skipped revisions.
+    # A scan first sorts the unflushed rows of its whole range, so try a short range first. Each revision has
+    # a row, so the short range suffices unless a restore has skipped revisions.
     near = min(revision_key_of(state.compaction_main + limits.compaction_step_rows + 1, 0), end)
     revision_keys: list[bytes] = []
     rows: list[bytes] = []
@@ -146,7 +146,7 @@ def _written(
 
 
 def _rows_within(rows: list[bytes], limit_bytes: int) -> int:
-    """Return how many of the rows it takes to reach a size limit, or else their number."""
+    """Return how many of the rows it takes to reach a size limit; all of them if they do not reach it."""
     if sum(map(len, rows)) >= limit_bytes:
         size = _SizeLimit(limit_bytes)
         for count, row in enumerate(rows):
@@ -157,7 +157,7 @@ def _rows_within(rows: list[bytes], limit_bytes: int) -> int:
 
 
 def _removable(reader: Reader, revision_keys: list[bytes], below: bytes) -> dict[bytes, Any]:
-    """Return the versions with those of the revision keys that are `below`, with None for a missing one."""
+    """Return the version of each revision key that is less than `below`, with None for a missing version."""
     wanted = [revision_key for revision_key in revision_keys if NO_REVISION_KEY < revision_key < below]
     return dict(zip(wanted, reader.get_all(REVISIONS, wanted), strict=True)) if wanted else {}
 
@@ -175,5 +175,6 @@ def _drop(transaction: Transaction, reader: Reader, versions: Mapping[bytes, Any
                 f"table {REVISIONS} has a key without a path at {revision_key.hex()}"
             )
             anchors.append(encoded_key + revision_key)
-    # The invariants of `raftd.kv.mvcc.store` say that they exist, and reading each might cost a page.
+    # Delete the anchors without reading them: the invariants of `raftd.kv.mvcc.store` guarantee that they
+    # exist, and each read might cost a page.
     transaction.delete_all(HISTORY, anchors, [()] * len(anchors))

@@ -30,8 +30,8 @@ ROWS_PER_LOOKUP: Final = 4
 """A scan reads about this many rows in the time of one lookup."""
 LOOKUPS_MAX: Final = 1024
 LOOKUPS_PER_RANGE: Final = 16
-"""The bounds of an attempt to find the events of some ranges by their keys. A long replay of a busy range
-repeats that attempt for each batch, so it must cost little beside a batch."""
+"""The limits on an attempt to find the events of some ranges by their keys. A long replay of a busy range
+repeats that attempt for each batch, so the attempt must cost little compared with a batch."""
 
 _DELETE: Final = b"\x08\x01"  # field 1: `Event.type`
 _KEY_VALUE: Final = b"\x12"  # field 2, length-delimited: `Event.kv`

@@ -88,9 +88,9 @@ class HistoryHash:
         return KeyValueHash(self._checksum.value(), self._revision, state.revision, state.compacted_revision)
 
     def _begin(self, reader: Reader, state: State) -> None:
-        """Determine which versions up to the compacted revision etcd hashes: those still live at `_revision`
-        or, if no key is, those live at the compacted revision. This follows etcd's code, not its
-        documentation."""
+        """Determine which versions up to the compacted revision etcd hashes: the versions that are still live
+        at `_revision` or, if no key is live then, the versions that are live at the compacted revision. This
+        follows etcd's code, not its documentation."""
         if 0 < self._revision < state.compacted_revision:
             raise COMPACTED.status()
         if self._revision > state.revision:
@@ -177,8 +177,8 @@ class _Checksum:
 
 
 def _first_change(state: State) -> bytes:
-    """Return the first revision key whose row may refer to a version up to the compacted revision. Rows that
-    compaction has passed no longer do."""
+    """Return the first revision key whose row may refer to a version up to the compacted revision. For the
+    rows that compaction has passed, such versions are already removed."""
     return min(
         revision_key_of(state.compaction_main, state.compaction_sub),
         revision_key_of(state.compacted_revision + 1, 0),

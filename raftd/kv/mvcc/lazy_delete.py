@@ -16,7 +16,8 @@ Invariants:
 - `State.deletions` lists the unfinished tombstones, oldest first, and they finish in that order.
 - Ranges with long keys, which have a path in the key trie, are deleted eagerly.
 
-Other operations slow down meanwhile, and a compaction that comes first ends the watches on those keys.
+While a lazy deletion is unfinished, other operations are slower. If a compaction overtakes the deletion, the
+watches on its keys end.
 """
 
 from bisect import bisect_left
@@ -41,8 +42,8 @@ def delete_live(
     keys: Sequence[bytes],
     changes: Sequence[tuple[int, int]],
 ) -> dict[bytes, bytes]:
-    """Delete live keys, given with their rows in table `keys`, each at a revision and sub-revision. Return
-    the tombstone rows for the caller to insert into `revisions`."""
+    """Delete live keys. `key_rows` are their rows in table `keys`, and `changes` the revision and
+    sub-revision of each deletion. Return the tombstone rows for the caller to insert into `revisions`."""
     revision_keys = list(starmap(revision_key_of, changes))
     transaction.insert_all(HISTORY, dict.fromkeys(map(add, encoded_keys, revision_keys, strict=True), ()))
     transaction.delete_all(KEYS, encoded_keys, key_rows)
@@ -51,43 +52,43 @@ def delete_live(
     return dict(zip(revision_keys, rows, strict=True))
 
 
-def run_deletion_step(transaction: Transaction, state: State, most: int) -> None:
-    """Remove about `most` rows of the oldest unfinished deletion, and unstage the puts in that part of its
-    range."""
+def run_deletion_step(transaction: Transaction, state: State, rows_max: int) -> None:
+    """Remove about `rows_max` rows of the oldest unfinished deletion, and unstage the puts in that part of
+    its range."""
     oldest, *others = state.deletions
     deletion = tombstone_of(oldest)
     start, end, staging_prefix = deletion.start, deletion.end, deletion.staging_prefix
-    encoded_keys, key_rows = next_rows(deletion.pending_columns(transaction, start, end), most)
-    written, values = next_rows(
-        transaction.scan_columns(KEYS, staging_prefix + start, staging_prefix + end), most
+    encoded_keys, key_rows = next_rows(deletion.pending_columns(transaction, start, end), rows_max)
+    staged_keys, values = next_rows(
+        transaction.scan_columns(KEYS, staging_prefix + start, staging_prefix + end), rows_max
     )
-    if len(encoded_keys) >= most:
+    if len(encoded_keys) >= rows_max:
         end = encoded_keys[-1] + b"\0"
-    if len(written) >= most:
-        end = min(end, written[-1].removeprefix(staging_prefix) + b"\0")
+    if len(staged_keys) >= rows_max:
+        end = min(end, staged_keys[-1].removeprefix(staging_prefix) + b"\0")
     count = bisect_left(encoded_keys, end)
     encoded_keys, key_rows = encoded_keys[:count], key_rows[:count]
     if encoded_keys:
         keys, revision = key_encoding.short_keys(encoded_keys), deletion.revision
         changes = [(revision, sub) for sub in range(deletion.sub, deletion.sub + len(encoded_keys))]
         transaction.insert_all(REVISIONS, delete_live(transaction, encoded_keys, key_rows, keys, changes))
-    count = bisect_left(written, staging_prefix + end)
-    _unstage(transaction, deletion, written[:count], values[:count])
+    count = bisect_left(staged_keys, staging_prefix + end)
+    _unstage(transaction, deletion, staged_keys[:count], values[:count])
     left = [deletion.rest(end, len(encoded_keys)).row()] if is_range(end, deletion.end) else []
     state.deletions = (*left, *others)
 
 
 def _unstage(
-    transaction: Transaction, deletion: Tombstone, written: Sequence[bytes], values: Sequence[Any]
+    transaction: Transaction, deletion: Tombstone, staged_keys: Sequence[bytes], values: Sequence[Any]
 ) -> None:
     """Move staged rows of `keys`, with their rows in `lease_keys`, to their final keys."""
-    if not written:
+    if not staged_keys:
         return
-    transaction.delete_all(KEYS, written, values)
-    encoded_keys = [row.removeprefix(deletion.staging_prefix) for row in written]
+    transaction.delete_all(KEYS, staged_keys, values)
+    encoded_keys = [row.removeprefix(deletion.staging_prefix) for row in staged_keys]
     transaction.insert_all(KEYS, dict(zip(encoded_keys, values, strict=True)))
     lease_ids = [0 if isinstance(value, bytes) else value[-1] for value in values]  # trie links have no lease
-    detach_all(transaction, lease_ids, written)
+    detach_all(transaction, lease_ids, staged_keys)
     for lease_id, encoded_key in zip(lease_ids, encoded_keys, strict=True):
         if lease_id:
             attach(transaction, lease_id, encoded_key)
@@ -112,7 +113,7 @@ def advance_for_compaction(transaction: Transaction, state: State, start: bytes,
     while (
         state.deletions and (oldest := tombstone_of(state.deletions[0])).revision <= state.compacted_revision
     ):
-        there = transaction.scan(REVISIONS, start, revision_key_of(oldest.revision, oldest.sub))
-        if sum(1 for _ in islice(there, count)) == count:
+        existing = transaction.scan(REVISIONS, start, revision_key_of(oldest.revision, oldest.sub))
+        if sum(1 for _ in islice(existing, count)) == count:
             return
         run_deletion_step(transaction, state, count)

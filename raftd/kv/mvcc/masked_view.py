@@ -27,10 +27,11 @@ from raftd.kv.schema.version_rows import (
 )
 
 ROW_CACHE_SIZE: Final = 4096
-"""Capacity of the cache for walks along `history`, which next ask for the versions of the rows just
-returned."""
+"""The capacity of `MaskedReader._known`. A walk along `history` next asks for the versions of the rows that
+it has just been given."""
 SKIPPED_ROWS_MAX: Final = 10_000
-"""The most rows that are skipped one by one; a position further on is found by counting."""
+"""The most rows that are skipped one by one. A position further on is found through the blocks' row
+counts."""
 
 
 def masked(reader: Reader, state: State) -> Reader:
@@ -48,7 +49,7 @@ def masked_transaction(transaction: Transaction, state: State) -> Transaction:
 
 
 class MaskedReader:
-    """Masks one deletion, the one at `revision`. It follows later changes of `state`."""
+    """Masks one deletion, the one at `revision`. The reader sees later changes of `state`."""
 
     def __init__(self, reader: Reader, state: State, revision: int) -> None:
         self._reader = reader
@@ -57,8 +58,8 @@ class MaskedReader:
         self._known: dict[bytes, tuple[bytes, KeyRow]] = {}
         """Recently seen rows of `keys`, by the revision keys of their tombstones."""
         self._reached: tuple[int, bytes] | None = None
-        """The last sub-revision reached in `revisions`, with its row in `keys`, from which a paged scan
-        resumes."""
+        """The last sub-revision that a scan of `revisions` has reached, with its encoded key. A paged scan
+        resumes from there."""
 
     @property
     def _deletion(self) -> Tombstone | None:
@@ -114,8 +115,8 @@ class MaskedReader:
         if table == LEASE_KEYS:
             return deletion.scan_lease_keys(self._reader, start, end, reverse)
         if table == HISTORY:
-            there = self._reader.scan(HISTORY, start, end, reverse)
-            return merge(there, self._anchors(deletion, start, end, reverse), reverse=reverse)
+            existing = self._reader.scan(HISTORY, start, end, reverse)
+            return merge(existing, self._anchors(deletion, start, end, reverse), reverse=reverse)
         if table == REVISIONS:
             return self._scan_revisions(deletion, start, end, reverse)
         rows = self._reader.scan(table, start, end, reverse)
@@ -180,7 +181,7 @@ class MaskedReader:
             sub += len(encoded_keys)
 
     def _near(self, deletion: Tombstone, start: bytes) -> tuple[int, bytes]:
-        """Return a sub-revision shortly before `start`, and the row of `keys` at which it begins."""
+        """Return a sub-revision shortly before `start`, and the encoded key that belongs to it."""
         revision, sub, low, high = deletion.revision, deletion.sub, deletion.start, deletion.end
         if self._reached is not None:
             reached_sub, _ = self._reached

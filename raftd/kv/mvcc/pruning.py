@@ -6,8 +6,8 @@ link is unused once its child node is empty in both tables, which happens when a
 tombstone.
 
 Links count against a transaction's read budget, so all members must remove them at the same entry. Earlier
-releases keep them. Pruning therefore begins with a command, ENABLE_PRUNING. That also starts a single *sweep*
-over all links, for those that earlier compactions have left behind.
+releases never remove them. Pruning therefore begins with a command, ENABLE_PRUNING. That command also starts
+a single *sweep* over all links, to find the unused links that earlier compactions have left behind.
 
 A node's id is higher than its parent's. In descending order, a link thus comes after all links below it.
 """
@@ -24,21 +24,21 @@ _END_OF_LINKS: Final = b"\xff"
 
 
 def enable_pruning(state: State) -> None:
-    """Let compactions prune from now on, and begin the sweep. A repetition changes nothing."""
+    """Let compactions prune from now on, and begin the sweep. Calling this again changes nothing."""
     if not state.prunes_links:
         state.sweep_cursor = _END_OF_LINKS
 
 
-def step_sweep(transaction: Transaction, state: State, most: int) -> None:
-    """Examine up to `most` further links, if the sweep is running."""
+def step_sweep(transaction: Transaction, state: State, links_max: int) -> None:
+    """Examine up to `links_max` further links, if the sweep is running."""
     if state.sweep_cursor:
-        links = dict(islice(transaction.scan(LINKS, b"", state.sweep_cursor, True), most))
-        state.sweep_cursor = min(links) if len(links) == most else b""
+        links = dict(islice(transaction.scan(LINKS, b"", state.sweep_cursor, True), links_max))
+        state.sweep_cursor = min(links) if len(links) == links_max else b""
         prune(transaction, state, links)
 
 
 def prune(transaction: Transaction, state: State, links: dict[bytes, bytes]) -> None:
-    """Remove those of these links that are unused. Each is given with its child node."""
+    """Remove the unused links among `links`, which maps each link to its child node."""
     tables = masked_transaction(transaction, state)  # a lazy deletion may have staged a link
     for link, child in sorted(links.items(), reverse=True):
         if is_empty(tables, child):
@@ -47,7 +47,7 @@ def prune(transaction: Transaction, state: State, links: dict[bytes, bytes]) -> 
 
 
 def reset_empty_trie(transaction: Transaction, state: State) -> None:
-    """Clear `State.has_links` if the last link has been removed. This steps over all unflushed removals, so
-    call it only at the end of a compaction."""
+    """Clear `State.has_links` if the last link has been removed. The check has to step over all unflushed
+    removals, so call this only at the end of a compaction."""
     if state.has_links and state.prunes_links and next(transaction.scan(LINKS, b"", None), None) is None:
         state.next_node_id = FIRST_NODE_ID

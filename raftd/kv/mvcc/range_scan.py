@@ -84,7 +84,7 @@ class _Strategy(Enum):
     CURRENT = auto()
     """The table `keys`: nothing in the range has changed since the revision."""
     CORRECTED = auto()
-    """The same, with the changed keys set back."""
+    """The table `keys`, with the changed keys set back to their old versions."""
     ALL_VERSIONS = auto()
     """The history of each key."""
 
@@ -116,7 +116,7 @@ class RangeScan:
             return _Strategy.ALL_VERSIONS
         self._known_count = self._count_from_before(self._keys)
         if is_page and self._known_count is not None:
-            return _Strategy.ALL_VERSIONS  # of a few keys
+            return _Strategy.ALL_VERSIONS  # a page needs the history of only a few keys
         changes = self._changes_since(self._keys)
         if changes is None:
             return _Strategy.ALL_VERSIONS
@@ -126,16 +126,16 @@ class RangeScan:
     def count(self) -> int:
         if self._keys is None:
             return len(self._single)
-        found = self._known_count
-        if found is None and self._strategy is not _Strategy.ALL_VERSIONS:
-            found = key_encoding.count(self._view.reader, *self._keys, self._view.has_links)
-            if found is not None:
-                found -= self._changes.growth
-        if found is None:
-            found = sum(1 for _ in self._view.revision_keys(self._key, self._range_end, self._revision))
+        total = self._known_count
+        if total is None and self._strategy is not _Strategy.ALL_VERSIONS:
+            total = key_encoding.count(self._view.reader, *self._keys, self._view.has_links)
+            if total is not None:
+                total -= self._changes.growth
+        if total is None:
+            total = sum(1 for _ in self._view.revision_keys(self._key, self._range_end, self._revision))
         if self._revision < self._view.revision:
-            self._counts.note(self._revision, *self._keys, found)
-        return found
+            self._counts.note(self._revision, *self._keys, total)
+        return total
 
     def rows(self, backwards: bool = False) -> Iterator[Row]:
         """Yield the rows in ascending or descending key order."""
@@ -211,28 +211,28 @@ class RangeScan:
         if self._revision != self._view.revision:
             return None
         found: list[Row] = []
-        together: list[tuple[bytes, Row]] = []
+        same_revision: list[tuple[bytes, Row]] = []
         main = 0
-        most = min(SEARCHED_CHANGES_MAX, self.count())  # beyond that, sorting all keys is as fast
+        searched_max = min(SEARCHED_CHANGES_MAX, self.count())  # beyond that, sorting all keys is as fast
         changes = self._view.reader.scan(REVISIONS, b"", None, newest_first)
         for number, (revision_key, version) in enumerate(changes):
-            if number == most:
+            if number == searched_max:
                 return None
-            its_main, _ = main_and_sub(revision_key)
-            if its_main != main:
-                main = its_main
-                found += [row for _, row in sorted(together)]
-                together = []
+            version_main, _ = main_and_sub(revision_key)
+            if version_main != main:
+                main = version_main
+                found += [row for _, row in sorted(same_revision)]
+                same_revision = []
                 if len(found) >= limit:
                     return found[:limit]
             key = key_of(version)
             if key == self._key if self._keys is None else self._keys.holds(key):
-                together += [
+                same_revision += [
                     (key, (row, live))
                     for row, live in self._view.live(key, b"")
                     if live_revision_key(live) == revision_key
                 ]
-        return found + [row for _, row in sorted(together)]
+        return found + [row for _, row in sorted(same_revision)]
 
     def _changes_since(self, keys: KeyRange) -> _Changes | None:
         """Return what has happened to the range since the revision. Return None if the store has had so many

@@ -27,7 +27,7 @@ Columns = Iterator[tuple[Sequence[bytes], Sequence[Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Tombstone(ABC):
-    """The unfinished part of a deletion. A later one may cover the same rows; the oldest runs first."""
+    """The unfinished part of a deletion. A later deletion may cover the same rows; the oldest runs first."""
 
     revision: int
     sub: int
@@ -40,9 +40,9 @@ class Tombstone(ABC):
         """Return the tombstone as an element of `State.deletions`."""
         return self.revision, self.sub, self.start, self.end
 
-    def rest(self, start: bytes, gone: int) -> Self:
-        """Return what remains after the `gone` rows before `start` have been removed."""
-        return replace(self, sub=self.sub + gone, start=start)
+    def rest(self, start: bytes, removed_count: int) -> Self:
+        """Return what remains after the `removed_count` rows before `start` have been removed."""
+        return replace(self, sub=self.sub + removed_count, start=start)
 
     @property
     def staging_prefix(self) -> bytes:
@@ -77,7 +77,7 @@ class Tombstone(ABC):
         return reader.get_all(table, self.stored_keys(reader, table, keys))
 
     def stored_keys(self, reader: Reader, table: str, keys: Sequence[bytes]) -> list[bytes]:
-        """Return the keys under which these rows of `keys` or `lease_keys` are stored until it has
+        """Return the keys under which these rows of `keys` or `lease_keys` are stored until the deletion has
         finished."""
         if table == KEYS:
             return self._stored_keys(reader, keys)
@@ -209,9 +209,9 @@ class LeaseTombstone(Tombstone):
         for rows, _ in reader.scan_columns(LEASE_KEYS, self._lease + start, self._lease + end):
             encoded_keys = list(map(encoded_key_of, rows))
             key_rows = reader.get_all(KEYS, encoded_keys)
-            gone = list(map(self._is_pending, key_rows))
-            if any(gone):
-                yield list(compress(encoded_keys, gone)), list(compress(key_rows, gone))
+            are_pending = list(map(self._is_pending, key_rows))
+            if any(are_pending):
+                yield list(compress(encoded_keys, are_pending)), list(compress(key_rows, are_pending))
 
     def scan_pending(
         self, reader: Reader, start: bytes, end: bytes, reverse: bool
@@ -228,31 +228,37 @@ class LeaseTombstone(Tombstone):
     def get_all(self, reader: Reader, table: str, keys: Sequence[bytes]) -> list[Any]:
         if table != KEYS:
             return Tombstone.get_all(self, reader, table, keys)
-        # Readers are stacked, one per deletion: two lookups here would become 256 with eight deletions.
+        # Avoid a second lookup: readers are stacked, one per deletion, so two lookups here would become 256
+        # with eight deletions.
         values = reader.get_all(KEYS, keys)
-        gone = list(map(self._is_pending, values))
-        if not any(gone):
+        are_pending = list(map(self._is_pending, values))
+        if not any(are_pending):
             return values
-        written = iter(reader.get_all(KEYS, [self.staging_prefix + key for key in compress(keys, gone)]))
-        return [next(written) if goes else value for goes, value in zip(gone, values, strict=True)]
+        written = iter(
+            reader.get_all(KEYS, [self.staging_prefix + key for key in compress(keys, are_pending)])
+        )
+        return [
+            next(written) if is_pending else value
+            for is_pending, value in zip(are_pending, values, strict=True)
+        ]
 
     def _stored_keys(self, reader: Reader, keys: Sequence[bytes]) -> list[bytes]:
-        there = reader.get_all(KEYS, keys)
+        unstaged_rows = reader.get_all(KEYS, keys)
         return [
             self.staging_prefix + key if self._is_pending(row) else key
-            for key, row in zip(keys, there, strict=True)
+            for key, row in zip(keys, unstaged_rows, strict=True)
         ]
 
     def scan_keys(
         self, reader: Reader, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        there = reader.scan(KEYS, start, _before_staging(start, end), reverse)
-        stay = ((key, live) for key, live in there if not self._is_pending(live))
+        unstaged_rows = reader.scan(KEYS, start, _before_staging(start, end), reverse)
+        remaining = ((key, live) for key, live in unstaged_rows if not self._is_pending(live))
         written = self._staged_bounds(start, end)
         if written is None:
-            return stay
+            return remaining
         staged = _without(self.staging_prefix, reader.scan(KEYS, *written, reverse))
-        return merge(stay, staged, key=itemgetter(0), reverse=reverse)
+        return merge(remaining, staged, key=itemgetter(0), reverse=reverse)
 
     def columns_of_keys(self, reader: Reader, start: bytes, end: bytes | None) -> Columns:
         written = self._staged_bounds(start, end)
@@ -260,9 +266,9 @@ class LeaseTombstone(Tombstone):
             yield from in_columns(self.scan_keys(reader, start, end, reverse=False))
             return
         for keys, values in reader.scan_columns(KEYS, start, _before_staging(start, end)):
-            stay = [not self._is_pending(value) for value in values]
-            if any(stay):
-                yield list(compress(keys, stay)), list(compress(values, stay))
+            remaining = [not self._is_pending(value) for value in values]
+            if any(remaining):
+                yield list(compress(keys, remaining)), list(compress(values, remaining))
 
     def count_keys(self, reader: Reader, start: bytes, end: bytes | None) -> int:
         count = reader.count_between(KEYS, start, _before_staging(start, end))
@@ -274,16 +280,16 @@ class LeaseTombstone(Tombstone):
     def _scan_lease(
         self, reader: Reader, lease: bytes, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        there = reader.scan(LEASE_KEYS, lease + start, lease + min(end, STAGING_START), reverse)
+        unstaged_rows = reader.scan(LEASE_KEYS, lease + start, lease + min(end, STAGING_START), reverse)
         if lease == self._lease:
-            there = ((key, value) for key, value in there if not self._detaches(reader, key))
+            unstaged_rows = ((key, value) for key, value in unstaged_rows if not self._detaches(reader, key))
         written = self._staged_bounds(start, end)
         if written is None:
-            return there
+            return unstaged_rows
         low, high = written
         staged = reader.scan(LEASE_KEYS, lease + low, lease + high, reverse)
         unstaged = ((lease + row, value) for row, value in _without(lease + self.staging_prefix, staged))
-        return merge(there, unstaged, reverse=reverse)
+        return merge(unstaged_rows, unstaged, reverse=reverse)
 
     def _detaches(self, reader: Reader, key: bytes) -> bool:
         return lease_of(key) == self._lease and self._is_pending(reader.get(KEYS, encoded_key_of(key)))
@@ -316,7 +322,8 @@ def is_range(start: bytes, end: bytes | None) -> bool:
 
 
 def _before_staging(start: bytes, end: bytes | None) -> bytes | None:
-    """Clamp `end` to the unstaged rows, unless the reader of a later deletion is scanning its staged ones."""
+    """Clamp `end` to the unstaged rows, unless the reader of a later deletion is scanning that deletion's
+    staged rows."""
     return end if start >= STAGING_START else STAGING_START if end is None else min(end, STAGING_START)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 _LOWEST_BYTE: Final = 7
-"""Of the main revision."""
+"""The position of the main revision's lowest byte in a revision key."""
 
 
 class RevisionSet:

@@ -15,8 +15,8 @@ Three tables hold this:
     history    encoded key + revision key   -> (): an *anchor*
 
 Watches read `revisions` in order. Reads of the latest state go through `keys`. A read of a past revision
-follows the predecessor pointers back, starting at the first anchor that is too new, or else at the live
-version. So most puts need not write to `history`, where each would dirty a page of its own.
+follows the predecessor pointers back, starting at the first anchor that is newer than that revision, or else
+at the live version. So most puts need not write to `history`, where each would dirty a page of its own.
 
 Invariants:
 - Every tombstone has an anchor, and so does every `ANCHOR_INTERVAL`th version since a key was created. A
@@ -24,7 +24,8 @@ Invariants:
 - Reads below `State.compacted_revision` are refused; `raftd.kv.mvcc.compaction` removes their rows later.
 - A live key with a lease has a row in `lease_keys` (`raftd.kv.schema.lease_rows`).
 
-A sparse `history` saves a put one page, and a read of an old revision follows up to eight pointers.
+The trade-off: a sparse `history` saves a put one page, but a read of an old revision follows up to eight
+pointers.
 """
 
 import math
@@ -82,7 +83,8 @@ BYTES_PER_LOOKUP: Final = 1024
 DELETE_BATCH_KEYS: Final = 1024
 """Keys that an eager delete passes to the tables in one call; more would hold the GIL for too long."""
 LAZY_DELETIONS_MAX: Final = 8
-"""A further lazy deletion first finishes the oldest, because each one slows down all readers."""
+"""If this many lazy deletions are unfinished, a new one first finishes the oldest, because each of them slows
+down all readers."""
 REPORTED_VERSIONS_MAX: Final = 8192
 """The most versions of one entry that `MvccStore.new_versions` reports."""
 READ_BATCH_VERSIONS: Final = 64
@@ -336,7 +338,7 @@ class View:
         """Return the rows of `revisions` of the keys in these ranges, with start ≤ revision key < end, in
         order. Return None if finding them takes more than `lookups_max` lookups. `start` must not be
         compacted."""
-        # Each version is live or has an anchor, or else is among the predecessors of one that is or has.
+        # Each version is live, has an anchor, or can be reached through the predecessors of such a version.
         heads: list[bytes] = []
         for keys in ranges:
             lookups_max -= 1
@@ -371,7 +373,7 @@ class View:
         return filter(_is_delete, rows)
 
     def _rows_one_by_one(self, revision_keys: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
-        """Read the rows one at a time, because those of puts may be large."""
+        """Read the rows one at a time, because the rows of puts may be large."""
         for revision_key in revision_keys:
             row: bytes | None = self.reader.get(REVISIONS, revision_key)
             if row is not None:
@@ -426,8 +428,8 @@ class View:
         long_keys: list[bytes] = []
         for first in range(0, len(revision_keys), READ_BATCH_VERSIONS):
             long_keys += map(key_of, self._rows_at(revision_keys[first : first + READ_BATCH_VERSIONS]))
-        their_keys = iter(long_keys)
-        return [next(their_keys) if key is None else key for key in keys]
+        next_long_keys = iter(long_keys)
+        return [next(next_long_keys) if key is None else key for key in keys]
 
     def key_of(self, encoded_key: bytes, live: KeyRow) -> bytes:
         """Decode the key of a row of `keys`."""
@@ -571,8 +573,8 @@ class MvccStore(View):
         before = self._changes
         keys = interval(key, range_end)
         found = self._live_columns(key, range_end)
-        most = DELETE_BATCH_KEYS if eager_max == math.inf else int(eager_max) + 1
-        encoded_keys, key_rows = next_rows(found, most)
+        rows_max = DELETE_BATCH_KEYS if eager_max == math.inf else int(eager_max) + 1
+        encoded_keys, key_rows = next_rows(found, rows_max)
         if keys is not None and len(encoded_keys) > eager_max and self.are_short(keys):
             count = self._transaction.count_between(KEYS, *key_encoding.bounds(*keys))
             return self._delete_lazily(keys, count)
@@ -582,8 +584,8 @@ class MvccStore(View):
         return self._changes - before
 
     def _delete_lazily(self, keys: KeyRange, count: int, lease_id: int = 0) -> int:
-        """Write a range tombstone for `count` keys: the whole range, or those of it that are attached to a
-        lease. The range must hold no long keys. Return `count`."""
+        """Write a range tombstone for `count` keys: the whole range or, with `lease_id`, the range's keys
+        that are attached to that lease. The range must hold no long keys. Return `count`."""
         assert not self._changes
         if len(self._state.deletions) == LAZY_DELETIONS_MAX:
             finish_oldest(self._tables, self._state)
@@ -601,21 +603,22 @@ class MvccStore(View):
         `eager_max` keys are deleted lazily; the caller must then remove the lease."""
         # The id may have been reused while the previous lease's keys are still being deleted.
         finish_lease(self._tables, self._state, lease_id)
-        found = key_span(self._transaction, lease_id)
+        span = key_span(self._transaction, lease_id)
         if (
-            found is not None
-            and found.keys > eager_max
-            and key_encoding.are_short([found.last])  # short keys sort first, so then all are short
+            span is not None
+            and span.keys > eager_max
+            and key_encoding.are_short([span.last])  # short keys sort first, so then all are short
         ):
-            start, last = key_encoding.short_keys([found.first, found.last])
+            start, last = key_encoding.short_keys([span.first, span.last])
             keys = KeyRange(start, last + b"\0")
             if self.are_short(keys):
-                # A plain range tombstone is faster, but counting is slow during other lazy deletions.
-                are_all = (
+                # If the lease has all keys of the range, use a plain range tombstone, which is faster. Skip
+                # the check during other lazy deletions, which make counting slow.
+                has_all_keys = (
                     not self._state.deletions
-                    and self._transaction.count_between(KEYS, *key_encoding.bounds(*keys)) == found.keys
+                    and self._transaction.count_between(KEYS, *key_encoding.bounds(*keys)) == span.keys
                 )
-                return self._delete_lazily(keys, found.keys, 0 if are_all else lease_id)
+                return self._delete_lazily(keys, span.keys, 0 if has_all_keys else lease_id)
         encoded_keys = attached(self._transaction, lease_id)
         key_rows: list[KeyRow] = []
         for first in range(0, len(encoded_keys), DELETE_BATCH_KEYS):
@@ -632,9 +635,9 @@ class MvccStore(View):
         transaction, revision = self._transaction, self._state.revision + 1
         for first in range(0, len(encoded_keys), DELETE_BATCH_KEYS):
             yield_gil()
-            gone = encoded_keys[first : first + DELETE_BATCH_KEYS]
+            batch = encoded_keys[first : first + DELETE_BATCH_KEYS]
             before = key_rows[first : first + DELETE_BATCH_KEYS]
-            keys = self.keys_of(gone, before)
-            positions = [(revision, sub) for sub in range(self._changes, self._changes + len(gone))]
-            self._insert_versions(delete_live(transaction, gone, before, keys, positions))
-            self._changes += len(gone)
+            keys = self.keys_of(batch, before)
+            positions = [(revision, sub) for sub in range(self._changes, self._changes + len(batch))]
+            self._insert_versions(delete_live(transaction, batch, before, keys, positions))
+            self._changes += len(batch)

@@ -1,9 +1,9 @@
 """Grants, revokes and looks up leases, by etcd's rules.
 
 The countdown is not replicated. The leader keeps it, answers keepalives, and proposes LEASE_EXPIRE when a
-lease runs out. For its successors it also proposes LEASE_CHECKPOINT, whose request is the ids of the long
-leases that it has renewed, 8 bytes each (`raftd.duties.leases`). Until the first checkpoint, the rows keep
-the form that they have below table format 12.
+lease runs out. For the sake of later leaders it also proposes LEASE_CHECKPOINT, whose request is the ids of
+the long leases that it has renewed, 8 bytes each (`raftd.duties.leases`). Until the first checkpoint, the
+rows of leases keep the form that they have in table formats below 12.
 """
 
 from collections.abc import Iterable
@@ -66,8 +66,8 @@ class Lessor:
         self._remove(lease)
 
     def expire(self, expiry: session_pb2.LeaseExpiry, term: int) -> None:
-        """Revoke those of the leases that still exist, each at its own revision. Do nothing if `term`, the
-        entry's, differs from the term of the leader whose countdown ran out."""
+        """Revoke each listed lease that still exists, at its own revision. Do nothing if the entry's `term`
+        differs from the term of the leader whose countdown ran out."""
         if expiry.term != term:
             return
         for expired in expiry.leases:
@@ -77,7 +77,7 @@ class Lessor:
                 self._store.end()
 
     def checkpoint(self, request: bytes) -> None:
-        """Record the current cluster time as the last renewal of those leases that still exist."""
+        """Record the current cluster time as the last renewal of each listed long lease that still exists."""
         if not self._state.has_checkpoints:
             self._state.first_checkpoint_ms = self._state.cluster_time_ms
         for lease_id in lease_ids_in(request):
@@ -124,6 +124,6 @@ def execute_leases(view: View) -> rpc_pb2.LeaseLeasesResponse:
 def add_leases(response: rpc_pb2.LeaseLeasesResponse, ids: Iterable[int]) -> None:
     """Append leases to a list. Their ids may be signed or unsigned."""
     for batch in in_batches(ids, ROWS_IN_COLUMNS):
-        # Parsing them is several times as fast as adding a message for each.
+        # Parsing the serialized fields is several times as fast as adding a message for each lease.
         fields = [varint(lease_id & UNSIGNED) for lease_id in batch]
         response.MergeFromString(b"".join([b"\x12%c\x08%b" % (len(field) + 1, field) for field in fields]))

@@ -65,38 +65,40 @@ def execute_range(
     `LargeReplyExpected` if its estimate exceeds `expected_bytes_max`.
     """
     revision = view.readable(request.revision)
-    if revision == view.revision and _is_get(request):  # a third of the cost of a scan of one key
-        found_key = execute_gets(view, [request.key])
-        if len(found_key[0]) <= min(bytes_max, expected_bytes_max):
-            return found_key
+    if revision == view.revision and _is_get(request):  # this shortcut costs a third of a scan of one key
+        get_reply = execute_gets(view, [request.key])
+        if len(get_reply[0]) <= min(bytes_max, expected_bytes_max):
+            return get_reply
     is_page = 0 < request.limit <= PAGE_KEYS_MAX
     scan = RangeScan(view, request.key, request.range_end, revision, view.counts, is_page=is_page)
     columns: Iterator[Columns] | None = None
     count = None
     if is_by_key(request) and not request.count_only:
         columns = scan.columns()
-        most = request.limit + 1 if is_page else KEYS_READ_TO_COUNT
-        encoded_keys, key_rows = next_rows(columns, most)
+        rows_max = request.limit + 1 if is_page else KEYS_READ_TO_COUNT
+        encoded_keys, key_rows = next_rows(columns, rows_max)
         # Most ranges end within this first read, and need no separate count.
-        count = len(encoded_keys) if len(encoded_keys) < most else None
+        count = len(encoded_keys) if len(encoded_keys) < rows_max else None
         columns = chain([(encoded_keys, key_rows)], columns)
     if count is None:
         count = scan.count()
     reply = [header_only(view.revision)]
     if not request.count_only:
         left = request.limit if request.limit > 0 else sys.maxsize
-        found = _ReplyBuilder(min(left, count), bytes_max, expected_bytes_max)
-        for batch_encoded_keys, batch_lives in columns or _in_order(view, scan, request, left):
-            sent = batch_lives[:left]
+        builder = _ReplyBuilder(min(left, count), bytes_max, expected_bytes_max)
+        for batch_encoded_keys, batch_key_rows in columns or _in_order(view, scan, request, left):
+            sent = batch_key_rows[:left]
             left -= len(sent)
             if request.keys_only:
-                found.add(in_reply(without_values(view.keys_of(batch_encoded_keys[: len(sent)], sent), sent)))
+                builder.add(
+                    in_reply(without_values(view.keys_of(batch_encoded_keys[: len(sent)], sent), sent))
+                )
             else:
-                found.read(view, sent)
-            if len(sent) < len(batch_lives):
-                found.parts.append(_MORE)
+                builder.read(view, sent)
+            if len(sent) < len(batch_key_rows):
+                builder.parts.append(_MORE)
                 break
-        reply += found.parts
+        reply += builder.parts
     if count:
         reply.append(_COUNT + varint(count))
     return reply
@@ -139,7 +141,8 @@ class _ReplyBuilder:
 
 
 def is_short_range_request(request: rpc_pb2.RangeRequest) -> bool:
-    """Return True if `execute_short_range` can answer: it has neither history nor all values."""
+    """Return True if `execute_short_range` can answer the request. That function has neither past revisions
+    nor all the values to sort by."""
     return not request.revision and request.sort_target != _Request.VALUE
 
 
@@ -188,7 +191,8 @@ def is_by_key(request: rpc_pb2.RangeRequest) -> bool:
 
 
 def values_read(request: rpc_pb2.RangeRequest) -> float:
-    """Return the most values that a range in a transaction is charged for. It is charged for all keys."""
+    """Return the most values that a range in a transaction is charged for. The range is always charged for
+    all its keys."""
     if request.count_only:
         return 0
     if request.limit <= 0 or has_filter(request) or request.sort_order != _Request.NONE:
@@ -271,7 +275,8 @@ def has_filter(request: rpc_pb2.RangeRequest) -> bool:
 
 def _filtered(rows: Iterator[_AnyRow], request: rpc_pb2.RangeRequest) -> Iterator[_AnyRow]:
     """Apply the request's filters. As in etcd, 0 means no bound, but a negative bound does filter."""
-    # Reading a field of a message costs more than the comparisons, and a lock filters its whole queue.
+    # Read the bounds once: reading a field of a message costs more than the comparisons, and a lock filters
+    # its whole queue of waiters.
     min_mod, max_mod = request.min_mod_revision, request.max_mod_revision
     min_create, max_create = request.min_create_revision, request.max_create_revision
     for row in rows:

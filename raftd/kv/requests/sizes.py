@@ -64,7 +64,8 @@ class _Folders:
     def of(self, key: bytes) -> list[int]:
         end = len(self.prefix)
         for _ in self._levels:
-            # A folder's name is never just the separator, or all of /a and /b would be in one.
+            # Skip a leading separator. Otherwise it would be a folder's whole name, and /a and /b would be in
+            # one folder.
             found = key.find(self._separator, end + 1)
             if found < 0:
                 break

@@ -6,8 +6,8 @@ Status with etcd's code and text.
 
 Requests are decoded in three ways: by protobuf, by the parser of single-key writes, and as plain puts and
 gets. The decoders have no rules of their own. A rule about an operation belongs in `check_range`,
-`check_put`, `check_delete_range` or `check_compare`, which all three reach, whether the operation stands
-alone or is part of a transaction.
+`check_put`, `check_delete_range` or `check_compare`. All three decoders reach these functions, whether the
+operation stands alone or is part of a transaction.
 """
 
 from bisect import bisect_left, bisect_right
@@ -47,9 +47,10 @@ def check_range(request: rpc_pb2.RangeRequest | Operation) -> None:
 def check_put(put: rpc_pb2.PutRequest | Operation, limits: Limits) -> None:
     """The rules for every put.
 
-    They run when a node admits a put, with that node's `limits`, and again with `LIMITS` when a deferred put
-    is applied. A new rule must refuse nothing under `LIMITS`: members of different releases would apply the
-    same entry differently. So make it depend on a field of `Limits` that only `ADMITTED` tightens.
+    The rules run when a node admits a put, with that node's `limits`, and again with `LIMITS` when a deferred
+    put is applied. A new rule must refuse nothing under `LIMITS`, or members of different releases would
+    apply the same entry differently. So make the rule depend on a field of `Limits` that only `ADMITTED`
+    tightens.
     """
     _check_key(put.key)
     if put.ignore_value and put.value:
@@ -81,7 +82,8 @@ def check_plain_get(key: bytes) -> None:
 
 
 def check_single_key_write(write: Txn, limits: Limits) -> None:
-    """Validate a result of `parse_single_key_write`, except for its size. It changes no key twice."""
+    """Validate a result of `parse_single_key_write`, except for its size. The parser has already ruled out
+    that it changes a key twice."""
     _check_length(write.size, limits.max_txn_operations)
     for compare in write.compares:
         check_compare(compare, limits)

@@ -7,11 +7,11 @@ becomes a path in a trie: each full chunk is a *link* to a node of the next leve
     encoded key = trie node id (8 bytes, 0 = root) + chunk + END               the key ends here
                    trie node id                     + chunk + LINK -> child id  longer keys continue there
 
-Table `keys` has one row per live key under its encoded key; `history` has rows under the encoded key plus
-a revision key (`raftd.kv.mvcc.store`). Both also hold every link, where the longer keys sort, and a walk
-descends into it. Table `links` holds only the links, so that counts can exclude them. A link's value is an
-id as bytes; all other values in `keys` and `history` are tuples. Compactions remove unused links
-(`raftd.kv.mvcc.pruning`).
+Table `keys` has one row per live key under its encoded key; `history` has rows under the encoded key plus a
+revision key (`raftd.kv.mvcc.store`). Both tables also hold every link, at the position where the longer keys
+sort, and a walk descends into the link's child node. Table `links` holds only the links, so that counts can
+exclude them. A link's value is an id as bytes; all other values in `keys` and `history` are tuples.
+Compactions remove unused links (`raftd.kv.mvcc.pruning`).
 """
 
 import heapq
@@ -63,7 +63,8 @@ def _chunks(key: bytes) -> list[bytes]:
 
 
 def find(reader: Reader, key: bytes) -> bytes | None:
-    """Return the encoded key of `key`; None if its path does not exist, and so it has no versions."""
+    """Return the encoded key of `key`; None if its path in the trie does not exist, in which case the key has
+    no versions."""
     escaped = key.replace(b"\x00", b"\x00\xff")
     if len(escaped) <= CHUNK_BYTES:
         return _ROOT + escaped + _END
@@ -94,8 +95,8 @@ def is_empty(reader: Reader, node: bytes) -> bool:
 
 
 def row_before(bound: bytes) -> bytes:
-    """Return the encoded key of the short key with which a bound in table `history` begins, or else the
-    bound itself."""
+    """If a bound in table `history` begins with the encoded key of a short key, return that encoded key.
+    Otherwise return the bound itself."""
     end = bound.find(_END, _ID_BYTES)  # escaping keeps this sequence out of keys
     return bound if end < 0 else bound[: end + len(_END)]
 

@@ -33,8 +33,8 @@ class Lease(NamedTuple):
     grant: int
     """(index of the entry that granted it) << 16 | position in the entry."""
     renewed_ms: int | None = None
-    """The cluster time of a long lease's grant or last recorded renewal. None for a short lease, and for one
-    that has been neither granted nor renewed since the first checkpoint."""
+    """The cluster time of a long lease's grant or last recorded renewal. None for a short lease, and for a
+    long lease that was granted before the first checkpoint and has not been renewed since."""
 
     @property
     def is_long(self) -> bool:
@@ -101,8 +101,8 @@ def attach(transaction: Transaction, lease_id: int, encoded_key: bytes) -> None:
 
 
 def detach(transaction: Transaction, lease_id: int, encoded_key: bytes) -> None:
-    there = transaction.delete(LEASE_KEYS, lease_key(lease_id) + encoded_key)
-    assert there, f"lease {lease_id} lacks {encoded_key.hex()}"
+    existed = transaction.delete(LEASE_KEYS, lease_key(lease_id) + encoded_key)
+    assert existed, f"lease {lease_id} lacks {encoded_key.hex()}"
 
 
 def detach_all(transaction: Transaction, lease_ids: Sequence[int], encoded_keys: Sequence[bytes]) -> None:

@@ -49,7 +49,8 @@ PRUNING_FORMAT: Final = 10
 PAYLOAD_FORMAT: Final = PRUNING_FORMAT
 """The newest format, in which all entries are written. The older ones still occur in stored logs."""
 FINGERPRINT_DIGITS: Final = 16
-"""After a NUL, a user may have the fingerprint of a password, and then that of a token key."""
+"""The length of a fingerprint. In a `user` string, the name may be followed by a NUL, the fingerprint of a
+password, and then the fingerprint of a token key."""
 
 COMMAND_OVERHEAD_BYTES: Final = 16
 """Bytes that a command takes in an entry besides its request: kind, sequence number, lengths."""

@@ -14,15 +14,15 @@ POLICY_KEY: Final = b"policy"
 MEMBERS_KEY: Final = b"members"
 """The row with the last MEMBERSHIP entry: index, term and payload. The payload is opaque here."""
 FIELDS_OF_RANGE: Final = 4
-"""The length of a range's element in `State.deletions`. A longer one is a lease's
+"""The length of a range's tombstone in `State.deletions`. A longer element is a lease's tombstone
 (`raftd.kv.mvcc.range_tombstone`)."""
 FIRST_NODE_ID: Final = 1
 _FORMAT: Final = 6
 """The format of all tables of the state machine. Format 5 had different rows in `revisions`
 (`raftd.kv.schema.migration`)."""
 _FORMAT_DELETING: Final = 8
-"""The format during a lazy deletion, whose pending keys a reader of format 6 would take for live. Format 7
-was the same without staged rows."""
+"""The format during a lazy deletion. A reader of format 6 would treat the pending keys as live. Format 7 was
+the same as this one, without staged rows."""
 _FORMAT_ENDING_LEASE: Final = 9
 """The format during a lazy deletion of a lease's keys that are interleaved with other keys."""
 _FORMAT_WITH_POLICY: Final = 10

@@ -1,8 +1,9 @@
 """Migrates tables that an earlier release wrote.
 
 Only `revisions` has changed since format 5. There, a put was a tuple of key, value, create revision, version,
-lease, and the revision and sub-revision of the previous version; a delete was the key and those last two. The
-migration resumes after a crash, and from its first step on the earlier release refuses the tables.
+lease, and the revision and sub-revision of the previous version; a delete had only the key and the previous
+version's revision and sub-revision. The migration resumes after a crash. From its first step on, the earlier
+release refuses the tables.
 """
 
 from typing import Any, Final

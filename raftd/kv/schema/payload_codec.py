@@ -81,7 +81,7 @@ def decode_payload(payload: bytes) -> Payload:
             raise NewerFormat(f"commands of kinds {set(unknown)}, which this program does not know")
         if not len(sequences) == len(kinds) == len(keys) == len(requests):
             raise NewerFormat("a log entry of unknown shape")
-    if not all(is_consistent(it) for it in decoded.write_sets) or (
+    if not all(is_consistent(write_set) for write_set in decoded.write_sets) or (
         decoded.users and len(decoded.users) != len(decoded.groups)
     ):
         raise NewerFormat("a log entry of unknown shape")

@@ -69,8 +69,8 @@ def next_rows(
     """Take batches from `Reader.scan_columns` until there are at least `most` rows or the scan ends."""
     keys: list[bytes] = []
     values: list[Any] = []
-    while len(keys) < most and (some := next(columns, None)):
-        more_keys, more_values = some
+    while len(keys) < most and (batch := next(columns, None)):
+        more_keys, more_values = batch
         keys += more_keys
         values += more_values
     return keys, values

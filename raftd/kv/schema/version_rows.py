@@ -53,16 +53,16 @@ _SHORT: Final = [
 ]
 """Varints of numbers of up to 14 bits."""
 _LOW: Final = [bytes((low & 0x7F | 0x80, low >> 7 | 0x80)) for low in range(1 << 14)]
-"""The first two bytes of longer ones."""
+"""The first two bytes of the varints of larger numbers."""
 
 
 _MASK: Final = (1 << 14) - 1
 
 
 def varint(value: int) -> bytes:
-    """Encode a non-negative number as protobuf does. A put needs five, so this uses lookup tables.
-    `raftd.shared.encoding.protobuf_wire.varint` does not, because building them would slow the command line's
-    start."""
+    """Encode a non-negative number as protobuf does. A put needs five varints, so this uses lookup tables.
+    `raftd.shared.encoding.protobuf_wire.varint` has no tables, because building them would slow the command
+    line's start."""
     if value < 1 << 14:
         return _SHORT[value]
     return _LOW[value & _MASK] + varint(value >> 14)

@@ -1,4 +1,4 @@
-"""What a `WriteSet` means: its changes with their revisions, and its commands' results.
+"""Interprets a `WriteSet`: its changes with their revisions, and its commands' results.
 
 These functions would be methods of `WriteSet`, but its module cannot be compiled, because msgspec has to read
 the types of its fields. Every put calls them, so they live here, in a module that is compiled.

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from raftd.shared.session.messages import Written
 
 ResultFields = tuple[int, int, int, str, bytes, int]
-"""The fields of a `Result` as a plain tuple: building a named one costs a tenth of a whole put."""
+"""The fields of a `Result` as a plain tuple, because building a named tuple costs a tenth of a whole put."""
 GroupResults = Sequence[ResultFields] | Written
 """The results of a group's commands, in order."""
 
@@ -29,7 +29,7 @@ class WriteSet(NamedTuple):
     leases: tuple[int, ...] = ()
     """The lease of each key from now on; 0 for none. Empty if no key has one."""
     counts: tuple[int, ...] = ()
-    """The number of changes of each command, which share one revision; a command without changes creates no
-    revision. Empty if each command makes one change."""
+    """The number of changes that each command makes. A command's changes share one revision, and a command
+    without changes creates no revision. Empty if each command makes one change."""
     replies: tuple[bytes, ...] = ()
     """The serialized etcd responses. An empty one stands for a reply with only a header."""
