@@ -417,7 +417,7 @@ async def _checked_call(
     a call that needs a leader does not wait for one."""
     wants_leader = has_other_endpoints and links.needs_leader(request)
     call = partial(call_on, method, request, link, remaining_s, wants_leader=wants_leader)
-    return await with_leader_check(link, call, gives_up=wants_leader and is_repeatable)
+    return await with_leader_check(link, call, fails_without_leader=wants_leader and is_repeatable)
 
 
 def _is_unavailable(status: Status) -> bool:

@@ -127,11 +127,11 @@ async def find_leader(dial: Dial, addresses: Iterable[str]) -> NotLeader | None:
 
 
 async def with_leader_check[Value](
-    link: Link, call: Callable[[], Awaitable[Value]], *, gives_up: bool = False
+    link: Link, call: Callable[[], Awaitable[Value]], *, fails_without_leader: bool = False
 ) -> Value:
     """Make a call on `link`, outside the pipeline. If it times out while that server knows no leader, the
-    `Status` says so. With `gives_up`, the call fails as soon as the server reports no leader, so that the
-    caller can try another server.
+    `Status` says so. With `fails_without_leader`, the call fails as soon as the server reports no leader, so
+    that the caller can try another server.
     """
     is_leaderless = False
     failure: BaseException = errors.NO_LEADER.status()
@@ -141,7 +141,7 @@ async def with_leader_check[Value](
         await trio.sleep(LEADER_CHECK_S)
         with suppress(Status, StreamEnded):
             async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
-                while not (is_leaderless and gives_up):
+                while not (is_leaderless and fails_without_leader):
                     is_leaderless = not (await stream.receive_all())[-1].leader
                 tasks.cancel_scope.cancel()
 

@@ -38,8 +38,9 @@ async def call(
     """Call a method with a `deadline` on Trio's clock, and return its reply.
 
     If the server is unavailable, the call is retried on the next connection, provided that it is a read or
-    `was_turned_away`. Raises `NotDone`; a write may also raise `OutcomeUnknown`. With `checks_leader`, a
-    timeout error says whether the server had no leader. etcd does not support that query.
+    `was_turned_away`. Raises `NotDone`; a write may also raise `OutcomeUnknown`. With `checks_leader`, the
+    server's leader table is watched during a slow call, so that a timeout error can say that there was no
+    leader. etcd has no such table.
     """
     wants_leader = shared_link.has_several_addresses and needs_leader(request)
     operate = partial(call_on, method, request, wants_leader=wants_leader)
@@ -73,23 +74,25 @@ async def attempt[Value](
 ) -> Value:
     """Like `call`, for any function that takes a connection and the remaining seconds."""
     pause_s = limits.redial_pause_min_s
-    leaderless: Status | None = None
-    gives_up = is_read and shared_link.has_several_addresses
+    no_leader_error: Status | None = None
+    # A read need not wait at a server without a leader if it can try another address.
+    fails_without_leader = is_read and shared_link.has_several_addresses
     while True:
         link = await shared_link.get_by(deadline)
         if link is None or trio.current_time() >= deadline:
-            raise _not_served(errors.TIMEOUT.status(), leaderless)
-        address, call_once = shared_link.address, partial(_until, deadline, operate, link)
+            raise _error_of_unserved(errors.TIMEOUT.status(), no_leader_error)
+        address, call_once = shared_link.address, partial(_call_by_deadline, deadline, operate, link)
         try:
             with nullcontext() if is_read else shared_link.writes:
-                return await _reported(
-                    shared_link,
-                    link,
-                    with_leader_check(link, call_once, gives_up=gives_up) if checks_leader else call_once(),
+                pending = (
+                    with_leader_check(link, call_once, fails_without_leader=fails_without_leader)
+                    if checks_leader
+                    else call_once()
                 )
+                return await _await_and_report_health(shared_link, link, pending)
         except Status as status:
             if names_no_leader(status):
-                leaderless = errors.NO_LEADER.status().at(address)
+                no_leader_error = errors.NO_LEADER.status().at(address)
             if (
                 status.code == errors.UNAVAILABLE
                 and (is_read or was_turned_away(status))
@@ -98,19 +101,22 @@ async def attempt[Value](
                 await trio.sleep(min(pause_s, max(0.0, deadline - trio.current_time())))
                 pause_s = min(pause_s * 2, limits.redial_pause_max_s)
                 continue
-            raise (_not_served(status, leaderless) if is_read else error_of_unary_write(status)) from None
+            raise (
+                _error_of_unserved(status, no_leader_error) if is_read else error_of_unary_write(status)
+            ) from None
 
 
-def _not_served(last: Status, leaderless: Status | None) -> KeyValueError:
-    """Return the error for a call whose last attempt ended with `last`. `leaderless` is an earlier refusal
-    for lack of a leader. It is a more useful cause than an unreachable endpoint or an expired deadline."""
+def _error_of_unserved(last: Status, no_leader_error: Status | None) -> KeyValueError:
+    """Return the error for a call whose last attempt ended with `last`. `no_leader_error` is an earlier
+    refusal for lack of a leader. It is a more useful cause than an unreachable endpoint or an expired
+    deadline."""
     is_outage = last.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
-    if leaderless and is_outage and not names_no_leader(last):
-        return not_done_error(Status(last.code, errors.TIMEOUT.text).because(leaderless))
+    if no_leader_error and is_outage and not names_no_leader(last):
+        return not_done_error(Status(last.code, errors.TIMEOUT.text).because(no_leader_error))
     return not_done_error(last)
 
 
-async def _until[Value](
+async def _call_by_deadline[Value](
     deadline: float, operate: Callable[[Link, float], Awaitable[Value]], link: Link
 ) -> Value:
     # A unary call enforces its own deadline and then reports its outcome, so allow it a little extra time.
@@ -119,7 +125,9 @@ async def _until[Value](
     raise Status(errors.DEADLINE_EXCEEDED, "context deadline exceeded")
 
 
-async def _reported[Value](shared_link: SharedLink, link: Link, pending: Awaitable[Value]) -> Value:
+async def _await_and_report_health[Value](
+    shared_link: SharedLink, link: Link, pending: Awaitable[Value]
+) -> Value:
     """Await a call on `link`, and tell `shared_link` whether its server is available."""
     try:
         answer = await pending

@@ -46,12 +46,12 @@ IN_FLIGHT_PER_STREAM_MAX: Final = OPERATIONS // 8
 class Relay:
     """Handler of raftd.session.Session."""
 
-    def __init__(self, table: LeaderTable, pipeline: Pipeline, reads: Reads) -> None:
+    def __init__(self, table: LeaderTable, pipeline: Pipeline, read_router: Reads) -> None:
         self.table = table
         self.pipeline = pipeline
-        self.reads = reads
-        self.relayed = self.executed = 0
-        self._opened = 0
+        self.read_router = read_router
+        self.commands_relayed = self.commands_executed = 0
+        self._streams_opened = 0
         self._streams: dict[RelayedStream, str] = {}
         """The open streams, each with its client's address."""
         self._draining = False
@@ -63,8 +63,8 @@ class Relay:
         if self._draining:
             raise errors.STOPPED.not_done()
         check_lineage(call.metadata, self.table.cluster_id)
-        self._opened += 1
-        stream = RelayedStream(self, call, self._opened)
+        self._streams_opened += 1
+        stream = RelayedStream(self, call, self._streams_opened)
         self._streams[stream] = call.peer
         try:
             await stream.serve()
@@ -87,17 +87,17 @@ class Relay:
 
 
 class RelayedStream(SessionFrontend):
-    """One client's stream. `_reads` counts its pending reads."""
+    """One client's stream."""
 
     def __init__(self, relay: Relay, stream: ServedStream, number: int) -> None:
         super().__init__(stream)
         self._relay = relay
-        self._table, self._router = relay.table, relay.reads
+        self._table, self._read_router = relay.table, relay.read_router
         self._reader = Reader(ConnectionState(), self._on_read_results, stream.fail, self._has_capacity)
-        self._relayed = RelayedCommands(
+        self._commands = RelayedCommands(
             stream, relay.pipeline, self._on_results, self._deadline, number=number
         )
-        self._reads = 0
+        self._pending_reads = 0
         self._receiving = trio.CancelScope()
         self._ended = trio.Event()
 
@@ -112,8 +112,8 @@ class RelayedStream(SessionFrontend):
                     await self._finish_pending()
                 nursery.cancel_scope.cancel()
         finally:
-            self._relayed.drop_all()
-            self._router.withdraw(self._reader)
+            self._commands.drop_all()
+            self._read_router.withdraw(self._reader)
             self._replies.drop()
             self._ended.set()
 
@@ -133,7 +133,7 @@ class RelayedStream(SessionFrontend):
         return super()._is_full() or self._in_flight() >= IN_FLIGHT_PER_STREAM_MAX or bool(self._reader.held)
 
     def _read_capacity(self) -> int:
-        return config.MAX_STREAM_READS - self._reads
+        return config.MAX_STREAM_READS - self._pending_reads
 
     @ends_its_call
     def _has_capacity(self) -> bool:
@@ -141,16 +141,16 @@ class RelayedStream(SessionFrontend):
 
     def _on_reply_sent(self) -> None:
         if self._reader.held:
-            self._router.resume(self._reader, self._replies.backlog.free_bytes)
+            self._read_router.resume(self._reader, self._replies.backlog.free_bytes)
         super()._on_reply_sent()
 
     def _in_flight(self) -> int:
-        return self._relayed.in_flight + self._reads
+        return self._commands.in_flight + self._pending_reads
 
     # Requests.
 
     def _start_commands(self, batch: Batch) -> None:
-        self._relay.relayed += len(self._relayed.start(batch))
+        self._relay.commands_relayed += len(self._commands.start(batch))
 
     def _start_reads(self, reads: Sequence[Read]) -> None:
         deadlines = {ms: self._deadline(ms) for ms in {read.remaining_ms for read in reads}}
@@ -160,9 +160,9 @@ class RelayedStream(SessionFrontend):
         for read_id, request, txn, min_revision, remaining_ms, _ in reads:
             target = serializable if _is_serializable(request, txn) else linearizable
             target.append(WaitingRead(read_id, request, txn, min_revision, deadlines[remaining_ms], client))
-        self._reads += len(reads)
-        self._router.start(self._reader, linearizable, serializable=False)
-        self._router.start(self._reader, serializable, serializable=True)
+        self._pending_reads += len(reads)
+        self._read_router.start(self._reader, linearizable, serializable=False)
+        self._read_router.start(self._reader, serializable, serializable=True)
 
     def _deadline(self, remaining_ms: int) -> float:
         deadline = current_time() + remaining_ms / 1000 if remaining_ms else float("inf")
@@ -172,35 +172,44 @@ class RelayedStream(SessionFrontend):
 
     @ends_its_call
     def _on_read_results(self, results: Sequence[ReadResult]) -> None:
-        self._reads -= len(results)
+        self._pending_reads -= len(results)
         self._replies.add_read_results(results)
         self._send()
 
     def _on_results(self, results: Results) -> None:
-        session = results.session if isinstance(results, Written) else results[0].session
-        if isinstance(results, Written) and not results.sequences:
-            # The client has resumed its session on another stream.
-            if self._replies.meter is not None:
-                self._replies.meter.on_session_moved(session)
-            self._changed.unpark_all()
-            return
-        # The client's serializable reads must see its writes. The last result has the highest revision.
-        if isinstance(results, Written):
-            self._relay.executed += len(results.sequences)
-            connection = self._reader.connection
-            connection.revision = max(connection.revision, results.last_revision)
-            self._replies.add_written(results)
-            self._send()
-            return
+        if not isinstance(results, Written):
+            self._on_individual_results(results)
+        elif results.sequences:
+            self._on_written(results)
+        else:
+            self._on_session_moved(results.session)
+
+    def _on_session_moved(self, session: int) -> None:
+        """Note that the client has resumed its session on another stream."""
+        if self._replies.meter is not None:
+            self._replies.meter.on_session_moved(session)
+        self._changed.unpark_all()
+
+    def _on_written(self, written: Written) -> None:
+        self._relay.commands_executed += len(written.sequences)
+        # The client's serializable reads must see its writes.
+        connection = self._reader.connection
+        connection.revision = max(connection.revision, written.last_revision)
+        self._replies.add_written(written)
+        self._send()
+
+    def _on_individual_results(self, results: Sequence[Result]) -> None:
         executed = sum(
             [result.outcome == Outcome.DEFINITE and result.code == errors.OK for result in results]
         )
-        self._relay.executed += executed
-        if session and results[-1].body:
+        self._relay.commands_executed += executed
+        # The client's serializable reads must see its writes. The last result has the highest revision.
+        if results[0].session and results[-1].body:
             self._reader.connection.on_replies([results[-1].body])
         if any(result.outcome == Outcome.NOT_DONE for result in results):
             results = [self._explain_timeout(result) for result in results]
-        self._reply(results)
+        self._replies.add_results(results)
+        self._send()
 
     def _explain_timeout(self, result: Result) -> Result:
         """If a command timed out without being executed, put the reason into its error text."""
@@ -209,12 +218,9 @@ class RelayedStream(SessionFrontend):
             return Result(result.session, result.sequence, code, text, outcome=result.outcome)
         return result
 
-    def _reply(self, results: Sequence[Result]) -> None:
-        self._replies.add_results(results)
-        self._send()
-
     def _send(self) -> None:
-        """Send at once if nothing else is pending; otherwise batch with this turn's other replies."""
+        """Send at once if nothing else is pending; otherwise send at the end of this turn of the event loop,
+        together with other replies."""
         if self._in_flight():
             self._replies.send_soon()
         else:

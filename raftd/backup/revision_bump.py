@@ -39,7 +39,7 @@ def adopt_revision(store: Store, revision: int) -> None:
         update(store, lambda transaction: transaction.put(STATE, PROPOSAL_KEY, revision))
 
 
-def bump_as_adopted(store: Store) -> None:
+def bump_to_adopted_revision(store: Store) -> None:
     """Advance a member of a restored cluster to the adopted revision, unless it is there already."""
     revision = proposed_revision(store)
     with store.read() as reader:

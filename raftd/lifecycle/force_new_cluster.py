@@ -71,11 +71,11 @@ def is_force_requested(store: Store) -> bool:
         return False
     if abs(age_s) >= REQUEST_LASTS_S:
         log.warning(f"ignoring and deleting the old file {FORCE_REQUEST_FILE}", age_s=int(age_s))
-        drop_request(store)
+        delete_force_request(store)
     return abs(age_s) < REQUEST_LASTS_S
 
 
-def drop_request(store: Store) -> None:
+def delete_force_request(store: Store) -> None:
     """Delete the request file, if there is one. Blocks."""
     unmark_directory(store.files, FORCE_REQUEST_FILE)
 
@@ -85,12 +85,12 @@ async def force_on_request(configuration: NodeConfiguration, store: Store, dial:
     ordinary one. Raises StoreRefused."""
     try:
         if store.identity.cluster_id is not None:
-            await trio.to_thread.run_sync(allow_next_use, store)
+            await trio.to_thread.run_sync(reenable_force_flag, store)
             await ask_and_force(configuration, store, dial)
         else:
             await _bootstrap_alone(configuration, store, dial)
     except StoreRefused:
-        await trio.to_thread.run_sync(drop_request, store)
+        await trio.to_thread.run_sync(delete_force_request, store)
         raise
 
 
@@ -215,7 +215,7 @@ def spend_flag(store: Store) -> None:
     _write_mark(store.files / FORCED_NEW_CLUSTER_FILE, "")
 
 
-def allow_next_use(store: Store) -> None:
+def reenable_force_flag(store: Store) -> None:
     """Record that the node was started without the flag, which re-enables it."""
     (store.files / FORCED_NEW_CLUSTER_FILE).unlink(missing_ok=True)
 

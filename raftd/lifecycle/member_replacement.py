@@ -38,7 +38,7 @@ def may_rejoin(configuration: NodeConfiguration) -> bool:
     return configuration.rejoin_if_removed and has_others(configuration)
 
 
-async def started_over(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
+async def prepare_to_rejoin(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
     """Schedule the directory to be wiped, and return the configuration with which the node joins as a new
     member. The store must be closed, and the cluster must have removed its member."""
     await trio.to_thread.run_sync(mark_directory, directory, FORMER_MEMBER_FILE)
@@ -46,7 +46,7 @@ async def started_over(configuration: NodeConfiguration, directory: Path) -> Nod
     return replace(configuration, restore=None)
 
 
-async def replaced(
+async def wait_until_replaced(
     configuration: NodeConfiguration, directory: Path, dial: Dial, reason: str
 ) -> NodeConfiguration:
     """Wait until the cluster has replaced this member, and schedule the directory to be wiped. Return the
@@ -79,7 +79,7 @@ async def replaced(
             raise
         check_removal(removed, own)
         log.warning(REJOINING)
-    return await started_over(configuration, directory)
+    return await prepare_to_rejoin(configuration, directory)
 
 
 def _keep_data(directory: Path, name: str) -> None:

@@ -19,32 +19,32 @@ from raftd.store.salvage import first_cluster_of, row_of
 class Damage:
     """The damage found so far, carried across restarts of the node within one process."""
 
-    reason: str = ""
+    refetch_reason: str = ""
     """Why the tables must be fetched again; empty if they need not be."""
-    lost: str = ""
+    replace_reason: str = ""
     """Why this member must be replaced under a new id; empty if it need not be."""
     is_removed: bool = False
     """True if the cluster has removed this member, and the node should start over."""
 
     @property
     def needs_restart(self) -> bool:
-        return bool(self.reason or self.lost or self.is_removed)
+        return bool(self.refetch_reason or self.replace_reason or self.is_removed)
 
-    def take(self, error: Exception, store: Store) -> bool:
+    def record(self, error: Exception, store: Store) -> bool:
         """Record what the next start must do about an error. Return False if the error does not mean damaged
         data. Raises StoreRefused if the tables of the cluster's only member are damaged. Blocks."""
         if ExceptionGroup("", [error]).subgroup(SplitOff) is not None:
             mark_directory(store.files, SPLIT_OFF_FILE)
-        loss = any_damage_in(error)
-        if loss is None:
+        damaged = any_damage_in(error)
+        if damaged is None:
             return False
-        if table_damage_in(error) is not None and not self.reason:
+        if table_damage_in(error) is not None and not self.refetch_reason:
             with suppress(Damaged):  # the membership itself is unreadable
                 if not other_members(store):
-                    raise without_others(loss.text, ())
-                self.reason = loss.text
+                    raise without_others(damaged.text, ())
+                self.refetch_reason = damaged.text
                 return True
-        self.lost = loss.text
+        self.replace_reason = damaged.text
         return True
 
 

@@ -158,7 +158,7 @@ class Server:
             ):
                 return
             try:
-                await self.services.members.change(change, current_time() + REQUEST_TIMEOUT_S)
+                await self.services.members.change_at_leader(change, current_time() + REQUEST_TIMEOUT_S)
                 log.info("this member's new addresses have been published to the cluster")
                 return
             except Status as failed:

@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from raftd.backup.restore import import_etcd_restore, restore, restored_from
-from raftd.backup.revision_bump import bump_as_adopted, proposed_revision
+from raftd.backup.revision_bump import bump_to_adopted_revision, proposed_revision
 from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.assembly.core import LEFT_OUT_TEXT, REMOVED_TEXT
@@ -28,14 +28,20 @@ from raftd.lifecycle.first_start import (
     without_leftover_flags,
 )
 from raftd.lifecycle.force_new_cluster import (
-    allow_next_use,
     ask_and_force,
-    drop_request,
+    delete_force_request,
     finish_fork,
     force_on_request,
     is_force_requested,
+    reenable_force_flag,
 )
-from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
+from raftd.lifecycle.member_replacement import (
+    REJOINING,
+    has_others,
+    may_rejoin,
+    prepare_to_rejoin,
+    wait_until_replaced,
+)
 from raftd.lifecycle.moved_data import refuse_overlooked_data
 from raftd.lifecycle.preflight import load_security
 from raftd.lifecycle.recovery_flags import recovery_of
@@ -86,7 +92,7 @@ UNFLUSHED_QUOTA_DIVISOR: Final = 16
 """Space is measured only in flushed tables, so the unflushed data is limited to the quota divided by this."""
 MAX_NAMED_PROBLEMS: Final = 3
 """How many problems of a damaged directory are listed in its one-line error."""
-LEAVE_STORE_S: Final = 30.0
+RELEASE_STORE_S: Final = 30.0
 """How long a node that restarts within its process waits for its reads and its last sync."""
 
 
@@ -152,13 +158,17 @@ async def _run_in(
             return EXIT_OK if ending is _Ending.STOPPED else EXIT_FAILURE
         if damage.is_removed:
             log.warning(REJOINING)
-            configuration, damage = await started_over(configuration, directory.files), Damage()
-        elif damage.lost:
+            configuration, damage = await prepare_to_rejoin(configuration, directory.files), Damage()
+        elif damage.replace_reason:
             if not has_others(configuration):
-                raise without_others(damage.lost, await trio.to_thread.run_sync(members_of, directory.files))
+                raise without_others(
+                    damage.replace_reason, await trio.to_thread.run_sync(members_of, directory.files)
+                )
             daemon.status("rejoining the cluster: the data is damaged")
             daemon.ready()
-            replacing = partial(replaced, configuration, directory.files, security.dial, damage.lost)
+            replacing = partial(
+                wait_until_replaced, configuration, directory.files, security.dial, damage.replace_reason
+            )
             new_configuration = await unless_stopped(daemon, replacing)
             await trio.to_thread.run_sync(directory.check)
             if new_configuration is None:
@@ -173,20 +183,21 @@ async def _run_once(
     try:
         store, configuration = await _open(configuration, security)
     except Damaged as damaged:
-        damage.lost = damaged.text
+        damage.replace_reason = damaged.text
         return _Ending.RESTART
     daemon.why_not_alive = lambda: why_not_alive(store, None)
     await _check_client_addresses(configuration, store)
-    server = await _serve_peers(configuration, security, store, daemon, damage)
+    server = await _serve_and_record_damage(configuration, security, store, daemon, damage)
     if has_snapshot := await trio.to_thread.run_sync(is_ready, store.files):
-        damage.reason = ""
-    restarts = (has_snapshot or damage.needs_restart) and not daemon.shutdown_requested.is_set()
-    if server is not None and not await _has_left_store(server.node, LEAVE_STORE_S if restarts else 0):
-        return _without_closing(server.node, restarts=restarts)
+        damage.refetch_reason = ""
+    will_restart = (has_snapshot or damage.needs_restart) and not daemon.shutdown_requested.is_set()
+    timeout_s = RELEASE_STORE_S if will_restart else 0
+    if server is not None and not await _wait_until_store_is_released(server.node, timeout_s):
+        return _end_with_store_open(server.node, will_restart=will_restart)
     await trio.to_thread.run_sync(store.close)
     if server is not None and server.node.is_removed and not damage.is_removed:
         raise Removed(LEFT_OUT_TEXT if server.core.links.is_left_out else REMOVED_TEXT)
-    return _Ending.RESTART if restarts else _Ending.STOPPED
+    return _Ending.RESTART if will_restart else _Ending.STOPPED
 
 
 async def _check_client_addresses(configuration: NodeConfiguration, store: Store) -> None:
@@ -200,22 +211,23 @@ async def _check_client_addresses(configuration: NodeConfiguration, store: Store
         raise
 
 
-async def _has_left_store(node: Node, timeout_s: float) -> bool:
+async def _wait_until_store_is_released(node: Node, timeout_s: float) -> bool:
     """Wait until no thread of a stopped node uses the store. Return False after `timeout_s`."""
     # Count the polls, so that a pause of the process uses up no time.
     for _ in range(int(timeout_s / POLL_S)):
-        if node.has_left_store:
+        if node.has_released_store:
             break
         await trio.sleep(POLL_S)
-    return node.has_left_store
+    return node.has_released_store
 
 
-def _without_closing(node: Node, *, restarts: bool) -> _Ending:
+def _end_with_store_open(node: Node, *, will_restart: bool) -> _Ending:
+    """Log why the store cannot be closed. A restart within this process is impossible then."""
     if node.is_writer_hung:
         log.error("the disk is not responding: stopping without closing the data directory")
         return _Ending.FAILED
     log.warning("a read is still running: stopping without closing the data directory")
-    return _Ending.FAILED if restarts else _Ending.STOPPED
+    return _Ending.FAILED if will_restart else _Ending.STOPPED
 
 
 async def _open(configuration: NodeConfiguration, security: Security) -> tuple[Store, NodeConfiguration]:
@@ -255,7 +267,7 @@ def _open_store(configuration: NodeConfiguration) -> Store:
         _upgrade(store)
         import_etcd_restore(store)
         if not configuration.force_new_cluster:
-            allow_next_use(store)
+            reenable_force_flag(store)
     except BaseException:
         store.abandon()
         raise
@@ -292,15 +304,15 @@ def _upgrade(store: Store) -> None:
 def _recover(store: Store, bump_revision: int | None) -> Recovered:
     """Complete a restore or --force-new-cluster, and return the state from which the node starts."""
     recovered = store.recover()
-    bump_as_adopted(store)
+    bump_to_adopted_revision(store)
     if bump_revision is None or is_force_requested(store):
         bump_revision = BUMP_REVISION_AUTO
     has_forked = finish_fork(store, recovered.entries, bump_revision)
-    drop_request(store)  # delete the request only now, so that a crash does not lose the bump
+    delete_force_request(store)  # delete the request only now, so that a crash does not lose the bump
     return store.recover() if has_forked else recovered
 
 
-async def _serve_peers(
+async def _serve_and_record_damage(
     configuration: NodeConfiguration, security: Security, store: Store, daemon: Daemon, damage: Damage
 ) -> Server | None:
     """Serve as a member. Return the server once it has stopped, or None if no server was started because the
@@ -309,12 +321,15 @@ async def _serve_peers(
     try:
         await _serve_as_member(configuration, security, store, daemon, damage, servers)
     except Exception as error:
-        if may_rejoin(configuration) and ExceptionGroup("", [error]).split(Removed)[1] is None:
+        _, other_errors = ExceptionGroup("", [error]).split(Removed)
+        if other_errors is None and may_rejoin(configuration):
             damage.is_removed = True
-        elif not await trio.to_thread.run_sync(damage.take, error, store):
+        elif not await trio.to_thread.run_sync(damage.record, error, store):
             raise
-        elif damage.reason and not damage.lost:
-            log.error("a table is damaged: fetching all data from the other members", reason=damage.reason)
+        elif damage.refetch_reason and not damage.replace_reason:
+            log.error(
+                "a table is damaged: fetching all data from the other members", reason=damage.refetch_reason
+            )
     if servers and servers[0].has_obsolete_data:
         damage.is_removed = may_rejoin(configuration)
     return servers[0] if servers else None
@@ -354,15 +369,16 @@ async def _serve_as_member(
             priority=Priority.OPERATIONS,
         )
         await nursery.start(serve_members, addresses, [peer_service.service()])
-        if damage.reason or not store.has_log:
+        if damage.refetch_reason or not store.has_log:
             await enter_cluster(initial, store, me, handshake, security.dial, daemon)
-        if store.has_log and not damage.reason:
+        if store.has_log and not damage.refetch_reason:
             recovered = await trio.to_thread.run_sync(_recover, store, configuration.bump_revision)
             # `_recover` may have added a fork.
             handshake.recovery = await trio.to_thread.run_sync(recovery_of, store)
             server = Server(configuration, security, store, recovered, peer_service, handshake.recovery)
             servers.append(server)
-            has_restarted, daemon.program = daemon.program is not None, server
+            has_restarted = daemon.program is not None
+            daemon.program = server
             if has_restarted:
                 # The previous server's caches are in reference cycles, and in the heaps of ended threads.
                 release_memory()
@@ -385,7 +401,7 @@ async def _make_handshake(
         restored_from=await trio.to_thread.run_sync(restored_from, store),
         cluster_id=lambda: store.identity.cluster_id,
         first_revision=await trio.to_thread.run_sync(proposed_revision, store),
-        may_bootstrap=may_bootstrap,
+        keeps_restore=may_bootstrap,
     )
     handshake.has_seen_cluster = await trio.to_thread.run_sync(is_former_member, store)
     handshake.may_bootstrap = may_bootstrap

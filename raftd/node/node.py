@@ -349,7 +349,7 @@ class Node:
         return self._writer.is_hung
 
     @property
-    def has_left_store(self) -> bool:
+    def has_released_store(self) -> bool:
         """After `run`: True once none of this node's threads uses the store."""
         return not self._writer.is_hung and not self.reads.workers.is_using_store
 

@@ -124,13 +124,13 @@ class BootstrapHandshake:
         restored_from: str = "",
         cluster_id: Callable[[], int | None] = lambda: None,
         first_revision: int = 0,
-        may_bootstrap: bool = False,
+        keeps_restore: bool = False,
     ) -> None:
         """`restored_from` identifies the snapshot that this member was restored from. Members restored from
         another snapshot, or from none, are refused. `cluster_id` returns the cluster that the data directory
-        belongs to. With `may_bootstrap`, a restored node does not yield to a cluster that is still
+        belongs to. With `keeps_restore`, a restored node does not yield to a cluster that is still
         running."""
-        self._keeps_restore = may_bootstrap and bool(restored_from)
+        self._keeps_restore = keeps_restore and bool(restored_from)
         self.token = token
         self.first_revision = first_revision
         """The highest first revision that this node knows any initial member to have proposed

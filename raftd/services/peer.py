@@ -121,7 +121,7 @@ class PeerService:
             request.cluster_token = ""  # forward it as a member's request
             return await parts.cluster.admit(request, deadline)
         parts.links.check_member(call)
-        return await parts.cluster.change_here(request, deadline)
+        return await parts.cluster.change_if_leader(request, deadline)
 
     def _for_member(self, call: Call) -> MemberParts:
         """Return `parts`. Raises Status unless the caller is a member."""

@@ -1,5 +1,8 @@
-"""Gives a cluster the users of the Helm chart. Besides calling `reconcile_users`, it takes over the users
-that an old chart has created without records, and sets the passwords from the Secrets."""
+"""Gives a cluster the users of the Helm chart, with the passwords from their Secrets.
+
+`reconcile_users` manages only users that have a *record*: the role declared/NAME, which holds the permissions
+that were last declared. Old charts created users without records, so those users are adopted first.
+"""
 
 import shlex
 from collections.abc import Callable, Sequence
@@ -25,39 +28,45 @@ async def declare_users(
 ) -> None:
     """Apply the declared users. `report` is called for each change, and `warn` for each manual change that
     makes the cluster differ from the chart's values. Raises Blocked."""
-    await through_outages(partial(_take_over_earlier_users, client, declared), timeout_s)
+    await through_outages(partial(_adopt_unrecorded_users, client, declared), timeout_s)
     await reconcile_users(client, declared, timeout_s, allows=lambda _: True, report=report)
     await through_outages(partial(_warn_of_differences, client, declared, warn), timeout_s)
     await through_outages(partial(_set_passwords, client, declared, report), timeout_s)
 
 
-async def _take_over_earlier_users(client: Administration, declared: Sequence[User]) -> None:
+async def _adopt_unrecorded_users(client: Administration, declared: Sequence[User]) -> None:
     """Give an empty record to each user that an old chart has created without one, so that `reconcile_users`
     grants it the declared permissions.
 
     Those charts never revoked a permission, and their grants cannot be told from an operator's. So if such a
     user has a permission that is not declared, raise Blocked and let the operator decide.
     """
-    found = await read_accounts(client, declared)
-    earlier = [
+    accounts = await read_accounts(client, declared)
+    # `roles_of` lists only users without a record. Old charts gave each user a role of its own name.
+    unrecorded = [
         user
         for user in declared
-        if user.name in found.roles_of.get(user.name, ()) and user.name not in found.pending
+        if user.name in accounts.roles_of.get(user.name, ()) and user.name not in accounts.pending
     ]
-    if surplus := [text for user in earlier for text in await _surplus(client, user)]:
-        raise Blocked(f"no user was changed: {'; '.join(surplus)}")
-    for user in earlier:
+    if undeclared := [text for user in unrecorded for text in await _undeclared_permissions(client, user)]:
+        raise Blocked(f"no user was changed: {'; '.join(undeclared)}")
+    for user in unrecorded:
         await client.call_auth("RoleAdd", name=RECORD + user.name)
 
 
 async def _warn_of_differences(client: Administration, declared: Sequence[User], warn: Report) -> None:
-    found = await read_accounts(client, declared)
-    surplus = [text for user in declared if user.name in found.roles for text in await _surplus(client, user)]
-    for text in (*deleted_by_hand(declared, found), *surplus):
+    accounts = await read_accounts(client, declared)
+    undeclared = [
+        text
+        for user in declared
+        if user.name in accounts.roles
+        for text in await _undeclared_permissions(client, user)
+    ]
+    for text in (*deleted_by_hand(declared, accounts), *undeclared):
         warn(text)
 
 
-async def _surplus(client: Administration, user: User) -> list[str]:
+async def _undeclared_permissions(client: Administration, user: User) -> list[str]:
     """Describe the permissions of the user's role that are not declared."""
     return [
         (

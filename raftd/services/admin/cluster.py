@@ -27,7 +27,7 @@ from raftd.store.files.environment import LOG
 from raftd.store.meta.membership import decode_membership
 
 JOIN_REPLY_S: Final = 0.5
-"""The part of REQUEST_TIMEOUT_S that is reserved for a refusal to reach the node."""
+"""`admit` gives up this long before its deadline, so that its error still reaches the joining node."""
 AGE_MAX_MS: Final = 1 << 62
 """A declaration's age is capped at this, so that it fits its protobuf field."""
 
@@ -86,7 +86,7 @@ class Cluster:
             name=request.name,
             generation=request.generation,
         )
-        member_id = await self._change(change, call)
+        member_id = await self._change_and_wait(change, call)
         members = self._members()
         member = next((member for member in members if member_id == member.ID), None)
         return rpc_pb2.MemberAddResponse(header=self._headers.header(), member=member, members=members)
@@ -97,7 +97,7 @@ class Cluster:
         change = _Change(action=_Change.REMOVE, id=request.ID, generation=request.generation)
         self._removals.add(ended := trio.Event())
         try:
-            await self._change(change, call)
+            await self._change_and_wait(change, call)
         finally:
             self._removals.remove(ended)
             ended.set()
@@ -119,14 +119,16 @@ class Cluster:
         if not request.peerURLs:
             raise errors.MEMBER_BAD_URLS.not_done()
         _check_same_transport(self._membership.cluster, request)
-        await self._change(_Change(action=_Change.UPDATE, id=request.ID, peer_urls=request.peerURLs), call)
+        await self._change_and_wait(
+            _Change(action=_Change.UPDATE, id=request.ID, peer_urls=request.peerURLs), call
+        )
         return rpc_pb2.MemberUpdateResponse(header=self._headers.header(), members=self._members())
 
     async def _declare(self, given: rpc_pb2.MemberDeclaration, call: Call) -> rpc_pb2.MemberUpdateResponse:
         change = _Change(
             action=_Change.DECLARE, declared=given.members, generation=given.generation, age_ms=given.age_ms
         )
-        reply = await self.change(change, self._writes.deadline(call.deadline))
+        reply = await self.change_at_leader(change, self._writes.deadline(call.deadline))
         cluster = decode_membership(reply.members, LOG, reply.members_index)
         return rpc_pb2.MemberUpdateResponse(
             header=self._headers.header(),
@@ -137,14 +139,15 @@ class Cluster:
     async def member_promote(
         self, request: rpc_pb2.MemberPromoteRequest, call: Call
     ) -> rpc_pb2.MemberPromoteResponse:
-        await self._change(
+        await self._change_and_wait(
             _Change(action=_Change.PROMOTE, id=request.ID, generation=request.generation), call
         )
         return rpc_pb2.MemberPromoteResponse(header=self._headers.header(), members=self._members())
 
-    async def _change(self, change: peer_pb2.MemberChange, call: Call) -> int:
-        """Make a change and return the id of the affected member. Raises Status."""
-        reply = await self.change(change, self._writes.deadline(call.deadline))
+    async def _change_and_wait(self, change: peer_pb2.MemberChange, call: Call) -> int:
+        """Make a change, and wait until this node has applied it. Return the id of the affected member.
+        Raises Status."""
+        reply = await self.change_at_leader(change, self._writes.deadline(call.deadline))
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             # The reply lists this node's members, so wait for the change, unless this node has been removed.
             while (
@@ -155,8 +158,11 @@ class Cluster:
             return reply.id
         raise errors.TIMEOUT.unknown()
 
-    async def change(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
+    async def change_at_leader(
+        self, change: peer_pb2.MemberChange, deadline: float
+    ) -> peer_pb2.MemberChangeReply:
         """Make a change through the current leader. Raises Status."""
+        # The leader orders declarations by their age, so the age must include the time spent on retries.
         began_at = current_time() - change.age_ms / 1000
         while current_time() < deadline:
             change.age_ms = min(int((current_time() - began_at) * 1000), AGE_MAX_MS)
@@ -168,7 +174,7 @@ class Cluster:
                 change.remaining_ms = max(1, int(remaining_s * 1000))
                 reply = await self._forward(leader, change, deadline)
             else:
-                reply = _NOT_DONE
+                reply = _TRY_AGAIN
             if not reply.not_leader:
                 return reply
             with trio.move_on_after(config.READ_RETRY_S):
@@ -179,7 +185,7 @@ class Cluster:
         """Make the change that a node without data asks for. Raises Status, with advice for the operator if
         there is no leader."""
         try:
-            return await self.change(change, deadline - JOIN_REPLY_S)
+            return await self.change_at_leader(change, deadline - JOIN_REPLY_S)
         except Status as failed:
             if self._node.soft_state.leader is not None or not errors.TIMEOUT.matches(failed):
                 raise
@@ -190,7 +196,9 @@ class Cluster:
         )
         raise Status(errors.FAILED_PRECONDITION, text, Outcome.NOT_DONE)
 
-    async def change_here(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
+    async def change_if_leader(
+        self, change: peer_pb2.MemberChange, deadline: float
+    ) -> peer_pb2.MemberChangeReply:
         """Make a change that another member has forwarded, if this node is the leader. Raises Status."""
         return await self._changes.execute(change, deadline)
 
@@ -204,7 +212,7 @@ class Cluster:
             # safe to retry.
             may_retry = failed.known_outcome == Outcome.NOT_DONE or change.action == _Change.UPDATE
             if may_retry and failed.code == errors.UNAVAILABLE:
-                return _NOT_DONE
+                return _TRY_AGAIN
             if change.action == _Change.REMOVE and change.id == self._node.node_id:
                 # Peers disconnect from a removed member, which loses the reply.
                 with trio.move_on_at(deadline):
@@ -216,7 +224,8 @@ class Cluster:
         return [_to_proto(member) for member in self._membership.members]
 
 
-_NOT_DONE = peer_pb2.MemberChangeReply(not_leader=True)
+_TRY_AGAIN = peer_pb2.MemberChangeReply(not_leader=True)
+"""Stands for any attempt that can safely be repeated at the next leader."""
 
 
 def _check_same_transport(cluster: ClusterIdentity, update: rpc_pb2.MemberUpdateRequest) -> None:

@@ -24,7 +24,7 @@ BatchedRead = tuple[Call, bytes, bool]
 
 _BATCHES_IN_FLIGHT: Final = 2
 """How many batches may be unanswered at once: one for each follower of a cluster of three."""
-_BATCHES_ON_THE_WIRE_MAX: Final = 16 * _BATCHES_IN_FLIGHT
+_EXTRA_BATCHES_MAX: Final = 16 * _BATCHES_IN_FLIGHT
 """One more batch may be in flight for each millisecond that a read spends on the network, up to this
 many."""
 _EXPECTED_READS_MAX: Final = 4 * READ_BATCH_MIN
@@ -37,13 +37,13 @@ class ReadBatches(ABC):
     def __init__(self) -> None:
         self._poller = Poller.get()
         self._batch: list[BatchedRead] = []
-        self._unanswered = 0
+        self._unanswered_batches = 0
         """Batches in flight that have no result yet."""
         self._unanswered_reads = 0
-        self._on_the_wire = 0
+        self._extra_batches = 0
         """How many more batches may be in flight because the network is slow."""
-        self._expected = 0
-        """The estimated number of active clients."""
+        self._expected_reads = 0
+        """How many reads the next batch waits for: an estimate of the number of active clients."""
         self._delay = BatchDelay(SERVER_LIMITS.hold_max_s)
         self._timer = trio.CancelScope()
 
@@ -66,10 +66,11 @@ class ReadBatches(ABC):
         """
         self._batch.append((call, request, txn))
         count = len(self._batch)
-        may_wait = count == 1 and self._expected >= READ_BATCH_MIN
-        if may_wait and not self._unanswered and self._delay.is_idle(current_time()):
-            self._expected = 0
-        if count == (self._expected if self._expected >= READ_BATCH_MIN else 1):
+        may_wait = count == 1 and self._expected_reads >= READ_BATCH_MIN
+        if may_wait and not self._unanswered_batches and self._delay.is_idle(current_time()):
+            self._expected_reads = 0
+        full_count = self._expected_reads if self._expected_reads >= READ_BATCH_MIN else 1
+        if count == full_count:
             self._poller.call_soon(self._release)
         elif count == 1:
             self._delay.start(current_time(), count)
@@ -94,19 +95,19 @@ class ReadBatches(ABC):
         if self._delay.due_at != math.inf:
             self._delay.stop()
             self._timer.deadline = math.inf
-        if self._unanswered < _BATCHES_IN_FLIGHT + self._on_the_wire:
+        if self._unanswered_batches < _BATCHES_IN_FLIGHT + self._extra_batches:
             self._send()
         else:
             self._poller.call_later(self._send)
 
     def _on_answered(self, reads: int, sent_at: float) -> None:
-        self._unanswered = max(0, self._unanswered - 1)
+        self._unanswered_batches = max(0, self._unanswered_batches - 1)
         self._unanswered_reads = max(0, self._unanswered_reads - reads)
         network_s = self._network_s()
-        self._on_the_wire = min(int(network_s * 1000), _BATCHES_ON_THE_WIRE_MAX)
+        self._extra_batches = min(int(network_s * 1000), _EXTRA_BATCHES_MAX)
         now = current_time()
         self._delay.on_answered(now, now - sent_at - network_s)
-        if self._delay.due_at == math.inf:
+        if self._delay.due_at == math.inf:  # no batch is waiting to fill
             self._send()
 
     def _send(self) -> None:
@@ -114,14 +115,14 @@ class ReadBatches(ABC):
             return
         batch, self._batch = self._batch, []
         now = current_time()
-        self._unanswered += 1
+        self._unanswered_batches += 1
         self._unanswered_reads += len(batch)
-        self._expected = min(self._unanswered_reads, _EXPECTED_READS_MAX)
+        self._expected_reads = min(self._unanswered_reads, _EXPECTED_READS_MAX)
         try:
             self._execute(batch, now, partial(self._on_answered, len(batch), now))
         except Exception as error:
             # Start counting afresh, because `on_answered` may or may not be called.
-            self._unanswered = self._unanswered_reads = 0
+            self._unanswered_batches = self._unanswered_reads = 0
             end_all([call for call, _, _ in batch], error)
 
 

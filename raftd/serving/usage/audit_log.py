@@ -39,6 +39,7 @@ CHANGES: Final = ACCESS_CHANGES | {
 }
 """The operations that are recorded even if they succeed, unless they turn out only to read."""
 _RECORD_OVERHEAD_BYTES: Final = 512
+_GET_ALARMS: Final = rpc_pb2.AlarmRequest.GET
 _UNCERTAIN: Final = (
     *(errors.CANCELLED, errors.UNKNOWN, errors.DEADLINE_EXCEEDED),
     *(errors.INTERNAL, errors.UNAVAILABLE),
@@ -72,7 +73,8 @@ class AuditLog:
         self._path = path
         self._records: list[_Record] = []
         self._queued_bytes = 0
-        self._reported = 0
+        self._logged_drops = 0
+        """How many of the dropped records the file already reports."""
         self._is_failing = False
         self._arrived = trio.Event()
 
@@ -98,19 +100,22 @@ class AuditLog:
             await self._flush()
 
     async def _flush(self) -> None:
-        records, self._records, self._queued_bytes, self._arrived = self._records, [], 0, trio.Event()
-        dropped = self.dropped
+        records, self._records = self._records, []
+        self._queued_bytes = 0
+        self._arrived = trio.Event()
+        total_drops = self.dropped
         if not records:
             return
         finished = trio.Event()
         async with trio.open_nursery() as nursery:
             writing = trio.CancelScope(shield=True)
-            nursery.start_soon(_limit_after_cancellation, writing, finished)
+            nursery.start_soon(_end_write_after_cancellation, writing, finished)
             try:
                 with writing:
-                    gap = dropped - self._reported
-                    await trio.to_thread.run_sync(self._write, records, gap, abandon_on_cancel=True)
-                self._reported, self._is_failing = dropped, False
+                    new_drops = total_drops - self._logged_drops
+                    await trio.to_thread.run_sync(self._write, records, new_drops, abandon_on_cancel=True)
+                self._logged_drops = total_drops
+                self._is_failing = False
             except OSError as error:
                 self.dropped += len(records)
                 if not self._is_failing:
@@ -137,8 +142,9 @@ class AuditLog:
                 raise
 
 
-async def _limit_after_cancellation(writing: trio.CancelScope, finished: trio.Event) -> None:
-    """A stopping server finishes its write, but does not wait long for a hung disk."""
+async def _end_write_after_cancellation(writing: trio.CancelScope, finished: trio.Event) -> None:
+    """Give the shielded write a deadline once this task is cancelled. So a stopping server finishes the
+    write, but does not wait long for a hung disk."""
     try:
         await finished.wait()
     finally:
@@ -172,9 +178,12 @@ def _line(record: _Record) -> dict[str, Any] | None:
     request = parsed(operation, record.request)
     reply = parsed(operation, answer, is_reply=True) if isinstance(answer, bytes) else None
     keys = keys_of(operation, request, reply)
-    if not (isinstance(answer, Status) and errors.is_refusal(answer)):
+    is_refused = isinstance(answer, Status) and errors.is_refusal(answer)
+    if not is_refused:
         keys = [entry for entry in keys if entry.operation != "Range"]
-        if (operation == "Txn" and not keys) or (operation == "Alarm" and not getattr(request, "action", 0)):
+        is_read_only_txn = operation == "Txn" and not keys
+        only_lists_alarms = operation == "Alarm" and getattr(request, "action", _GET_ALARMS) == _GET_ALARMS
+        if is_read_only_txn or only_lists_alarms:
             return None
     line: dict[str, Any] = {"time": _timestamp(time), **caller._asdict(), "operation": operation}
     line |= {"keys": [_fields_of(entry) for entry in keys], **_subjects(operation, request, reply)}
@@ -204,7 +213,8 @@ def _fields_of(keys: Keys) -> dict[str, str]:
 
 
 def _subjects(operation: str, request: Any, reply: Any) -> dict[str, Any]:
-    """Return the users, roles, leases and members that a request names. Only listed fields are copied."""
+    """Return the users, roles, leases and members that a request names. Fields are copied by name, so that no
+    password reaches the log."""
     found: dict[str, Any] = {}
     for field, name in (("name", "name"), ("user", "name"), ("role", "role")):
         if isinstance(value := getattr(request, field, None), str):

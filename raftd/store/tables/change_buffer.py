@@ -53,12 +53,14 @@ class _TableBuffer:
         self.table = table
         self.rows = BufferedRows()
         self._unrecorded: dict[bytes, bytes | None] = {}
+        """The changes since the last record was written."""
         self._position = b""
         """Where the sweep continues."""
         self._end = b""
         """Where the sweep ends. This is fixed when the sweep begins, or it would follow ascending keys
         forever."""
         self._records: list[bytes] = []
+        """The keys of this buffer's records, oldest first."""
         self._older_records = 0
         """How many of `_records` were written before the sweep began, and so are obsolete when the sweep
         ends."""
@@ -69,6 +71,7 @@ class _TableBuffer:
         self._next_number = 0
 
     def set(self, key: bytes, change: bytes | None) -> None:
+        """Buffer a change of a row. None removes the key from the buffer."""
         self.rows.set(key, change)
         self._unrecorded[key] = change
 
@@ -93,7 +96,7 @@ class _TableBuffer:
     def take_records(self, changes_per_row_max: int) -> ImmutableMemtable:
         """Return the changes to the table `CHANGE_BUFFER` that bring it up to date with this buffer."""
         if not self.rows.count:
-            return ImmutableMemtable({}, dict.fromkeys(self._records), {})
+            return ImmutableMemtable(inserted={}, changed=dict.fromkeys(self._records), crcs={})
         is_rewrite = self._recorded_changes > changes_per_row_max * self.rows.count
         if is_rewrite:
             # Do not wait for the sweep to end: keys that keep arriving just ahead of it can hold it up
@@ -115,14 +118,15 @@ class _TableBuffer:
             self._older_records = self._older_changes = 0
         if self._has_sweep_ended:
             self._mark_records_as_older()
-        return ImmutableMemtable(new, dict.fromkeys(obsolete), {})
+        return ImmutableMemtable(inserted=new, changed=dict.fromkeys(obsolete), crcs={})
 
     def _mark_records_as_older(self) -> None:
         self._older_records, self._older_changes = len(self._records), self._recorded_changes
 
 
 class ChangeBuffer:
-    """`load`, `write` and `merge` belong to the thread that writes the tables."""
+    """The buffers of all tables. Only the thread that writes the tables may call `load`, `write` and
+    `merge`."""
 
     def __init__(self, environment: Environment, write_in_place: WriteInPlace) -> None:
         self.limits = BUFFER_LIMITS
@@ -168,12 +172,18 @@ class ChangeBuffer:
         if not capacity and table not in self._tables:
             self._write_in_place(table, memtable, pause)
             return
-        buffer, rest = self._buffer_of(table), ImmutableMemtable({}, {}, memtable.crcs)
-        rest.large = memtable.large
+        buffer = self._buffer_of(table)
+        unbuffered = ImmutableMemtable(inserted={}, changed={}, crcs=memtable.crcs)
+        unbuffered.large = memtable.large
         with self._environment.write_transaction().cursor(self._environment.handles[table]) as cursor:
-            for rows, in_place in ((memtable.inserted, rest.inserted), (memtable.changed, rest.changed)):
+            for rows, in_place in (
+                (memtable.inserted, unbuffered.inserted),
+                (memtable.changed, unbuffered.changed),
+            ):
                 runs = list(_runs_to_sample(rows))
-                scattered = self._scattered(cursor, runs, pause) if buffer.rows.count < capacity else set()
+                scattered = (
+                    self._scattered_runs(cursor, runs, pause) if buffer.rows.count < capacity else set()
+                )
                 for number, run in enumerate(runs):
                     for chunk in in_batches(run, ROWS_PER_CALL):
                         pause()
@@ -183,16 +193,18 @@ class ChangeBuffer:
                             in_place.update(chunk)
         if buffer.rows.count:
             # Merge any buffered change of these keys first, because it would hide the new row.
-            for keys in in_batches(chain(rest.inserted, rest.changed), ROWS_PER_CALL):
+            for keys in in_batches(chain(unbuffered.inserted, unbuffered.changed), ROWS_PER_CALL):
                 self._merge(buffer, keys, pause)
-        self._write_in_place(table, rest, pause)
+        self._write_in_place(table, unbuffered, pause)
 
     def merge(self, pause: Pause) -> Mapping[str, BufferedRows]:
         """End a flush: merge the next slices, and record the buffer's changes. Return the buffer's rows, for
         the readers of this commit."""
         pages = sum([min(buffer.rows.count, self._pages(table)) for table, buffer in self._tables.items()])
+        # The share of each buffer that fits into this flush's budget of pages.
         share = self.limits.merged_pages / max(pages, 1)
         for table, buffer in list(self._tables.items()):
+            # The fuller a buffer is, the more of it is merged, up to `speedup_max` times its share.
             room = 1 - buffer.rows.count / max(self._capacity(table), 1)
             count = math.ceil(buffer.rows.count * share / max(room, 1 / self.limits.speedup_max))
             for keys in in_batches(buffer.next_slice(count), ROWS_PER_CALL):
@@ -204,7 +216,7 @@ class ChangeBuffer:
 
     def _merge(self, buffer: _TableBuffer, keys: Sequence[bytes], pause: Pause) -> None:
         """Move any buffered changes of these keys into the table's own pages."""
-        rows = ImmutableMemtable({}, {}, {})
+        rows = ImmutableMemtable(inserted={}, changed={}, crcs={})
         for key in keys:
             if (change := buffer.rows.get(key)) is not None:
                 part = rows.inserted if change.startswith(CREATED) else rows.changed
@@ -213,7 +225,7 @@ class ChangeBuffer:
         if rows.inserted or rows.changed:
             self._write_in_place(buffer.table, rows, pause)
 
-    def _scattered(self, cursor: lmdb.Cursor, runs: list[_Run], pause: Pause) -> set[int]:
+    def _scattered_runs(self, cursor: lmdb.Cursor, runs: list[_Run], pause: Pause) -> set[int]:
         """Return the numbers of the runs that would cost too many pages if they were written in place.
 
         Changes that together span no more rows than a small table has share few pages, so they do not count
@@ -223,10 +235,10 @@ class ChangeBuffer:
         distance = self.limits.scattered_distance
         apart = {number for number, run in enumerate(runs) if _are_apart(cursor, run, distance, pause)}
         changes = sum([len(runs[number]) for number in apart])
-        within_small_table = min(self.limits.table_rows_min // max(changes, 1), _SHARING_DISTANCE_MAX)
-        if within_small_table <= distance:
+        small_table_distance = min(self.limits.table_rows_min // max(changes, 1), _SHARING_DISTANCE_MAX)
+        if small_table_distance <= distance:
             return apart
-        return {number for number in apart if _are_apart(cursor, runs[number], within_small_table, pause)}
+        return {number for number in apart if _are_apart(cursor, runs[number], small_table_distance, pause)}
 
     def _capacity(self, table: str) -> int:
         """Return how many rows of a table may be buffered."""
@@ -272,20 +284,21 @@ def _buffer_small_rows(
     """Buffer rows of `source`. Return the rows that were not buffered, because they would take much memory or
     keep much space from being freed."""
     large: list[tuple[bytes, Any]] = []
-    records, _ = encode_rows(*columns(rows))
-    for (key, value), record in zip(rows, records, strict=True):
+    encoded_rows, _ = encode_rows(*columns(rows))
+    for (key, value), encoded in zip(rows, encoded_rows, strict=True):
+        # Find out whether the table's own pages have a row with this key.
         stored_bytes = 0
         if (older := buffer.rows.get(key)) is not None:
-            is_stored = not older.startswith(CREATED)
+            is_in_table = not older.startswith(CREATED)
         elif key in source.inserted or key in source.crcs:  # rows with a cached CRC are small
-            is_stored = source.crcs.get(key) is not None and key not in source.inserted
+            is_in_table = source.crcs.get(key) is not None and key not in source.inserted
         else:
             stored_bytes = len(cursor.get(key) or b"")
-            is_stored = stored_bytes > 0
-        if len(record) > MAX_CACHED_RECORD_BYTES or stored_bytes > SHARED_PAGE_BYTES // 2:
+            is_in_table = stored_bytes > 0
+        if len(encoded) > MAX_CACHED_RECORD_BYTES or stored_bytes > SHARED_PAGE_BYTES // 2:
             large.append((key, value))
         elif value is None:
-            buffer.set(key, DELETED if is_stored else None)
+            buffer.set(key, DELETED if is_in_table else None)
         else:
-            buffer.set(key, (REPLACED if is_stored else CREATED) + record)
+            buffer.set(key, (REPLACED if is_in_table else CREATED) + encoded)
     return large

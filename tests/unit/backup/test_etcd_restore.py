@@ -101,7 +101,7 @@ async def test_a_restored_node_does_not_yield_to_the_old_cluster(tmp_path):
         listed = {**members.all[0].configuration.members, "n2": "http://127.0.0.1:1"}
         me = Member(7, "n2", (listed["n2"],), ())
         restored = BootstrapHandshake(
-            "raftd-cluster", me, listed, restored_from=" restored from 12ab", may_bootstrap=True
+            "raftd-cluster", me, listed, restored_from=" restored from 12ab", keeps_restore=True
         )
         restored.dialled_as("8")
         assert not restored.has_seen_cluster

@@ -42,7 +42,7 @@ class Installation:
         progress: Callable[[str], None],
     ) -> None:
         self._seen, self._offer, self._rollout = seen, seen.software, Rollout(seen, choice)
-        self._release = self._rollout.name
+        self._release = self._rollout.release_name
         self._is_pure = bool(choice.is_pure)
         self._logins = logins
         self._outcomes = outcomes

@@ -358,14 +358,16 @@ class _Planner:
                 f"on {', '.join(small)}, a system update may run out of memory and kill raftd's services; "
                 "give each machine 1 GiB of memory, or add 512 MiB of swap"
             )
-        if mismatch := self._rollout.mismatch():
+        if mismatch := self._rollout.mismatch_warning():
             yield mismatch
 
     def _unfinished_upgrades(self, steps: Sequence[Step]) -> Iterator[Problem]:
         """Yield the machines whose next restart after this delivery would change their release."""
         for name, facts in self._facts.items():
             restarted = {unit for step in steps if step.name == name for unit in step.units}
-            is_left = name not in self._excluded and not restarted.issuperset(self._rollout.outdated(name))
+            is_left = name not in self._excluded and not restarted.issuperset(
+                self._rollout.outdated_units(name)
+            )
             if is_left and (
                 problem := unfinished_upgrade(name, facts["release"], facts["units"], facts["last_upgrade"])
             ):
@@ -516,7 +518,7 @@ class _Planner:
         if self._options.software.rolls_back:
             stale.clear()
         if self._options.software.replaces:
-            stale |= set(self._rollout.outdated(name))
+            stale |= set(self._rollout.outdated_units(name))
         if is_new and machine.role is Role.NODE:
             yield Step(Phase.BOOTSTRAP, name, "bootstrap a new cluster")
         if (is_new or self._options.restores) and machine.role is Role.NODE:
@@ -529,7 +531,7 @@ class _Planner:
             )
         if starting := [unit for unit in units if unit in stopped]:
             is_stopped = self._options.restores and machine.role is Role.NODE
-            change = self._rollout.by_starting(
+            change = self._rollout.change_by_starting(
                 name, [unit for unit in starting if is_stopped or unit not in running]
             )
             text = f"enable and start {', '.join(starting)}{change.text}"
@@ -544,7 +546,7 @@ class _Planner:
         if restarting := [unit for unit in units if unit in stale - {NGINX_UNIT}]:
             is_of_node = machine.role is Role.NODE and restarting != [BACKUP_UNIT]
             phase = Phase.RESTART_NODES if is_of_node else Phase.RESTART_OTHERS
-            change = self._rollout.by_starting(name, restarting)
+            change = self._rollout.change_by_starting(name, restarting)
             text = f"restart {', then '.join(restarting)}{change.text}"
             yield Step(phase, name, text, is_final=change.goes_back, units=restarting)
         if facts and machine.role is Role.CLIENT:

@@ -10,7 +10,7 @@ from clientctl.client import Client
 from clientctl.tools.members import reconciliation
 from clientctl.tools.members.reconciliation import reconcile
 from raftd.kv import TABLES
-from raftd.lifecycle.member_replacement import started_over
+from raftd.lifecycle.member_replacement import prepare_to_rejoin
 from raftd.peers import links
 from raftd.store import Removed, Store
 from raftd.store.files.directory import LOG_FILE
@@ -54,7 +54,7 @@ async def test_a_removed_node_returns_as_a_new_member(tmp_path, monkeypatch, sta
 
 async def emptied(members, member):
     """Let a stopped member delete its data, as it does after its removal or its replacement."""
-    await started_over(member.configuration, member.configuration.directory)
+    await prepare_to_rejoin(member.configuration, member.configuration.directory)
     members.start(member)
 
 

@@ -156,7 +156,7 @@ async def about_to_end(
             await until(lambda: member.node.is_leader)
             yield member
             await trio.sleep_forever()
-    assert member.node.has_left_store
+    assert member.node.has_released_store
     member.node._store.close()  # as the end of the process does
 
 
