@@ -61,7 +61,8 @@ _GUIDE: Final = Guide(
 
 def node_address(value: str) -> str:
     """Parse HOST:PORT, with an optional http:// or https:// prefix, or a Unix socket's URL."""
-    value, address = value.rstrip("/"), address_of_url(value)
+    address = address_of_url(value)
+    value = value.rstrip("/")
     return value if socket_path(value) else value.removesuffix(address) + host_port(address)
 
 

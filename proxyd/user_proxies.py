@@ -99,7 +99,7 @@ class UserProxies:
         self._proxy = proxy
         self._anonymous = _User(proxy.anonymous)
         self._users: dict[_Credentials, _User] = {}
-        self._per_name: Counter[str] = Counter()
+        self._users_per_name: Counter[str] = Counter()
         """The number of `_users` by user name. A client that logs in for every call has many."""
         self._nursery: trio.Nursery | None = None
         self._is_running = trio.Event()
@@ -199,10 +199,10 @@ class UserProxies:
         """Enable or disable authentication. Wait until the leader table shows the change, because the table
         decides how the caller's next call is routed."""
         reply = await invoke(start, request, call)
-        await self._table_shows(has_users=_AUTH_SWITCHES[call.method.path])
+        await self._wait_for_auth_state(has_users=_AUTH_SWITCHES[call.method.path])
         return reply
 
-    async def _table_shows(self, *, has_users: bool) -> bool:
+    async def _wait_for_auth_state(self, *, has_users: bool) -> bool:
         """Wait briefly until the leader table shows authentication as on or off. Return True if it does."""
         with trio.move_on_after(ATTEMPT_S):
             while self._table.has_users != has_users:
@@ -237,21 +237,23 @@ class UserProxies:
         token, identity = token_in(call.metadata), call.identity
         if token:
             name = named_in(token)
-            await self._check(name or "", metadata := {TOKEN_METADATA: token})
+            metadata = {TOKEN_METADATA: token}
+            await self._check_credentials(name or "", metadata)
             if name is not None:
-                return await self._user(token, metadata)
+                return await self._get_or_create_user(token, metadata)
             # The node ignored the token, but may have restarted and not know the users yet. Nothing would end
             # an anonymous stream then, so its client would never log in.
-            if call.method.is_stream and not await self._table_shows(has_users=False):
+            if call.method.is_stream and not await self._wait_for_auth_state(has_users=False):
                 raise errors.USERS_CHANGED.not_done()
             return self._anonymous
         if identity is not None and identity.user:
-            await self._check(identity.user, certified := forwarded(identity) or {})
-            return await self._user(identity, certified)
-        await self._check("", {})  # passes if authentication has just been disabled
+            identity_metadata = forwarded(identity) or {}
+            await self._check_credentials(identity.user, identity_metadata)
+            return await self._get_or_create_user(identity, identity_metadata)
+        await self._check_credentials(name="", metadata={})  # passes if authentication has just been disabled
         return self._anonymous
 
-    async def _check(self, name: str, metadata: Mapping[str, str]) -> None:
+    async def _check_credentials(self, name: str, metadata: Mapping[str, str]) -> None:
         """Raise Status unless the nodes accept this metadata as this user's credentials."""
         request = auth_pb2.AuthUserGetRequest(name=name).SerializeToString()
         deadline = current_time() + REQUEST_TIMEOUT_S
@@ -261,42 +263,43 @@ class UserProxies:
             if not errors.USER_NOT_FOUND.matches(refused):  # only while authentication is off
                 raise refused.with_outcome(Outcome.NOT_DONE) from None
 
-    async def _user(self, key: _Credentials, metadata: Mapping[str, str]) -> _User:
+    async def _get_or_create_user(self, credentials: _Credentials, metadata: Mapping[str, str]) -> _User:
         await self._is_running.wait()
         assert self._nursery is not None
-        if (user := self._users.get(key)) is not None:
+        if (user := self._users.get(credentials)) is not None:
             return user
-        if not has_share(self._per_name[_name_in(key)], len(self._users), config.MAX_USERS):
+        if not has_share(self._users_per_name[_name_in(credentials)], len(self._users), config.MAX_USERS):
             text = f"proxyd: more than {config.MAX_USERS} tokens and certificates are in use: add a proxy"
             raise Status(errors.RESOURCE_EXHAUSTED, text, Outcome.NOT_DONE)
 
-        def refused(status: Status) -> None:
+        def on_refused(status: Status) -> None:
             if errors.needs_login(status):
-                self._evict(key, created)
-                created.end_streams()
+                self._evict(credentials, new_user)
+                new_user.end_streams()
 
-        created = self._users[key] = _User(self._proxy.add_user(metadata, refused))
-        self._per_name[_name_in(key)] += 1
-        self._nursery.start_soon(self._run, key, created)
-        return created
+        new_user = self._users[credentials] = _User(self._proxy.add_user(metadata, on_refused))
+        self._users_per_name[_name_in(credentials)] += 1
+        self._nursery.start_soon(self._run_user, credentials, new_user)
+        return new_user
 
-    async def _run(self, key: _Credentials, user: _User) -> None:
+    async def _run_user(self, credentials: _Credentials, user: _User) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(user.proxy.run)
             await supervise(user.wait_until_idle)
-            self._evict(key, user)
+            self._evict(credentials, user)
             with Contained("task", task="closing a user's sessions"):
                 await user.proxy.close()
             nursery.cancel_scope.cancel()
         self._proxy.remove_user(user.proxy)
 
-    def _evict(self, key: _Credentials, user: _User) -> None:
+    def _evict(self, credentials: _Credentials, user: _User) -> None:
         """Evict a user, so that the next call with these credentials is checked again."""
-        if self._users.get(key) is user:
-            del self._users[key]
-            self._per_name[name := _name_in(key)] -= 1
-            if not self._per_name[name]:
-                del self._per_name[name]
+        if self._users.get(credentials) is user:
+            del self._users[credentials]
+            name = _name_in(credentials)
+            self._users_per_name[name] -= 1
+            if not self._users_per_name[name]:
+                del self._users_per_name[name]
 
 
 def _name_in(credentials: _Credentials) -> str:

@@ -103,10 +103,13 @@ class LeaderTable:
     """Pairs of a member's id and an address at which that member has answered, or to which it has moved by
     changing its URLs."""
     _first_heard_at: float = math.inf
-    _members_at: tuple[int, int] = (0, 0)
+    _members_version: tuple[int, int] = (0, 0)
+    """The membership index and the term of the update that `members` comes from."""
     _leader_term: int = 0
-    _applied: Backlog = field(default_factory=Backlog)
-    _conditions: dict[trio.CancelScope, Callable[[], bool]] = field(default_factory=dict)
+    _applied_history: Backlog = field(default_factory=Backlog)
+    """When each applied index was first reported, from which a node's lag is computed."""
+    _scope_conditions: dict[trio.CancelScope, Callable[[], bool]] = field(default_factory=dict)
+    """The blocks that are running in `as_long_as`."""
 
     # Updates, from the watch streams.
 
@@ -116,11 +119,11 @@ class LeaderTable:
         """Start over with the cluster whose update at `address` made the previous table raise Replaced."""
         self.observe(address, update, now)
         self.on_lost(address)
-        for other, foreign_member in previous._seen_clusters.foreign.items():
+        for other_address, foreign_member in previous._seen_clusters.foreign.items():
             # Remember the successor's other nodes now. They may all be gone before they are dialled again,
             # and yet another cluster may take their addresses.
-            if foreign_member.cluster_id == update.cluster_id and other in self.endpoints:
-                self._views.setdefault(other, NodeView(other, foreign_member.member_id))
+            if foreign_member.cluster_id == update.cluster_id and other_address in self.endpoints:
+                self._views.setdefault(other_address, NodeView(other_address, foreign_member.member_id))
         self._seen_clusters = seen_clusters_after(
             previous._served_cluster(), address, self._seen_clusters.led_at
         )
@@ -141,44 +144,47 @@ class LeaderTable:
     def observe(self, address: str, update: TableUpdate, now: float) -> None:
         """Apply one update. Raises ForeignCluster if it comes from another cluster, or the subclass Replaced
         if that cluster has succeeded this one."""
-        foreign = self._seen_clusters.foreign
+        foreign_members = self._seen_clusters.foreign
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
-                if address not in foreign or foreign[address].cluster_id != update.cluster_id:
-                    foreign[address] = ForeignMember(update.cluster_id, update.member_id, now)
+                if address not in foreign_members or foreign_members[address].cluster_id != update.cluster_id:
+                    foreign_members[address] = ForeignMember(update.cluster_id, update.member_id, now)
                 raise judge_foreign(self._served_cluster(), address, update)
             self.cluster_id = update.cluster_id
             if update.HasField("history"):
                 self.lineage = Lineage.of_table(update)
-        foreign.pop(address, None)
+        foreign_members.pop(address, None)
         view = self._views.setdefault(address, NodeView(address))
-        notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
-        view.live, view.silent, view.heard_at = True, False, now
+        wakes_waiters = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
+        view.live = True
+        view.silent = False
+        view.heard_at = now
         view.pause_s = TABLE_HEARTBEAT_S + update.pause_ms / 1000
         view.member_id, view.leaving = update.member_id, update.leaving
-        notable |= view.leader != update.leader
+        wakes_waiters |= view.leader != update.leader
         view.policy = update.policy
         view.quorum_round_trip_s = update.quorum_round_trip_us / 1e6
         view.alarms = update.alarms if update.HasField("alarms") else None
         view.term, view.leader = update.term, update.leader
         if update.leader == update.member_id:
-            view.led_term, self._seen_clusters.led_at = update.term, now
+            view.led_term = update.term
+            self._seen_clusters.led_at = now
         view.commit_index, view.applied_index = update.commit_index, update.applied_index
-        self._applied.reach(view.applied_index, now)
+        self._applied_history.reach(view.applied_index, now)
         is_ahead = view.applied_index >= self.applied_index  # nodes that were ahead may be gone
-        view.lag_s = 0.0 if is_ahead else self._applied.age_s(view.applied_index, now)
+        view.lag_s = 0.0 if is_ahead else self._applied_history.age_s(view.applied_index, now)
         view.revision = max(view.revision, update.revision)
         self.on_compacted(update.compacted_revision)
         self.election_timeout_ms = update.election_timeout_ms or self.election_timeout_ms
-        notable |= self._update_members(update)
+        wakes_waiters |= self._update_members(update)
         self._known_addresses.add((view.member_id, address))
         self._first_heard_at = min(self._first_heard_at, now)
         if not self.knows_users and self._reveals_auth_state(update, now):
-            self.knows_users = notable = True
-        usable = self.is_usable(view, now)
-        notable |= usable != view.was_usable
-        view.was_usable = usable
-        self._recompute(notable)
+            self.knows_users = wakes_waiters = True
+        is_usable = self.is_usable(view, now)
+        wakes_waiters |= is_usable != view.was_usable
+        view.was_usable = is_usable
+        self._recompute(wakes_waiters)
 
     def _reveals_auth_state(self, update: TableUpdate, now: float) -> bool:
         """True if this update tells whether authentication is enabled. A node that has just started, or lags,
@@ -202,7 +208,7 @@ class LeaderTable:
         """Record that this address's next update is an election timeout overdue."""
         view = self._views[address]
         view.silent, view.was_usable = True, False
-        self._recompute(True)
+        self._recompute(wakes_waiters=True)
 
     def on_path_checked(self, address: str, *, is_broken: bool) -> None:
         """Record whether calls get through to this address."""
@@ -211,17 +217,17 @@ class LeaderTable:
             return  # the checks end with the node's watch, so nothing would clear the flag
         view.is_path_broken = is_broken
         view.was_usable = self.is_usable(view, view.heard_at)
-        self._recompute(True)
+        self._recompute(wakes_waiters=True)
 
     def on_lost(self, address: str) -> None:
         """Record that this address's stream has ended. Its member id is kept."""
         if address == self._seen_clusters.found_at:
             self._seen_clusters.found_at = ""
-            self._recompute(True)
+            self._recompute(wakes_waiters=True)
         view = self._views.get(address)
         if view is not None and view.live:
             view.live = view.was_usable = view.is_path_broken = False
-            self._recompute(True)
+            self._recompute(wakes_waiters=True)
 
     def forget(self, address: str) -> None:
         """Forget an address that is no longer watched."""
@@ -252,13 +258,13 @@ class LeaderTable:
     def as_long_as(self, holds: Callable[[], bool]) -> Iterator[None]:
         """Cancel the block as soon as a change makes `holds` false, or at once if it is already false."""
         with trio.CancelScope() as scope:
-            self._conditions[scope] = holds
+            self._scope_conditions[scope] = holds
             if not holds():
                 scope.cancel()
             try:
                 yield
             finally:
-                del self._conditions[scope]
+                del self._scope_conditions[scope]
 
     def health(self, view: NodeView | None, now: float) -> NodeHealth:
         """Return a node's health, as used by routing, metrics and the status page."""
@@ -279,7 +285,7 @@ class LeaderTable:
         """Return the alarms that nodes report, or None if they are unknown. The leader's report is preferred,
         since followers lag a little. A follower's is used if the leader's has no alarms field. A node without
         a leader does not know other members' alarms, so its report is used only if it contains one."""
-        views = sorted(self.live_nodes(), key=lambda view: view.member_id != view.leader)
+        views = sorted(self.live_nodes(), key=lambda view: view.member_id != view.leader)  # leaders first
         for view in views:
             if view.alarms is not None and self.health(view, now) is NodeHealth.HEALTHY:
                 return view.alarms
@@ -332,7 +338,8 @@ class LeaderTable:
             return None
         if not self.reaches_leader:
             for view in self.live_nodes():
-                if view.was_usable and view.leader == self.leader.member_id != view.member_id:
+                is_follower = view.leader == self.leader.member_id and view.member_id != view.leader
+                if view.was_usable and is_follower:
                     return view.address
         return self.leader_address()
 
@@ -354,12 +361,13 @@ class LeaderTable:
         return there, unless there is evidence that it has moved. The reason is that such an address may be a
         tunnel, and the member's advertised address may lead to a clone of the member."""
         views = [view for view in self._views.values() if view.address in besides]
-        present, awaited = {view.member_id for view in views if view.live}, {view.member_id for view in views}
+        live_ids = {view.member_id for view in views if view.live}
+        last_seen_ids = {view.member_id for view in views}
         addresses = [
             address
-            for member_id, address in _advertised(self.members)
-            if member_id not in present
-            and (member_id not in awaited or (member_id, address) in self._known_addresses)
+            for member_id, address in _advertised_addresses(self.members)
+            if member_id not in live_ids
+            and (member_id not in last_seen_ids or (member_id, address) in self._known_addresses)
         ]
         return [address for address in dict.fromkeys(addresses) if address not in besides]
 
@@ -396,39 +404,43 @@ class LeaderTable:
     # Derived state.
 
     def _update_members(self, update: TableUpdate) -> bool:
-        if not update.members or (update.members_index, update.term) < self._members_at:
+        """Adopt an update's members, unless they are outdated. Return True if `members` has changed."""
+        if not update.members or (update.members_index, update.term) < self._members_version:
             return False
         members = tuple(sorted(update.members, key=lambda member: member.id))
-        self._members_at = (update.members_index, update.term)
+        self._members_version = (update.members_index, update.term)
         if members == self.members:
             return False
-        before, after = set(_advertised(self.members)), set(_advertised(members))
-        published = {member_id for member_id, _ in before}  # publishing first URLs is not a move
+        before, after = set(_advertised_addresses(self.members)), set(_advertised_addresses(members))
+        ids_with_urls = {member_id for member_id, _ in before}  # publishing first URLs is not a move
         self._known_addresses = (self._known_addresses & after) | {
-            place for place in after - before if place[0] in published
+            (member_id, address) for member_id, address in after - before if member_id in ids_with_urls
         }
         self.members = members
         return True
 
-    def _recompute(self, notable: bool) -> None:
+    def _recompute(self, wakes_waiters: bool) -> None:
+        """Update the derived state. `wait_change` returns if the leader, `has_users` or `nearest` has
+        changed, or if the caller passes `wakes_waiters`."""
         self.version += 1
         leader = self._highest_term_leader()
         if leader is not None:
             self._leader_term = leader.term
-            self.leader_changes += leader != self.leader
+            if leader != self.leader:
+                self.leader_changes += 1
         if leader != self.leader:
             self.leader = leader
-            notable = True
-        live = [view for view in self._views.values() if view.live]
-        if live:
-            self.policy = max(live, key=lambda view: view.applied_index).policy
-        if live and bool(self.policy) != self.has_users:
+            wakes_waiters = True
+        live_views = [view for view in self._views.values() if view.live]
+        if live_views:
+            self.policy = max(live_views, key=lambda view: view.applied_index).policy
+        if live_views and bool(self.policy) != self.has_users:
             self.has_users = not self.has_users
-            notable = True
-        if self._update_nearest() or notable:
+            wakes_waiters = True
+        if self._update_nearest() or wakes_waiters:
             changed, self.changed = self.changed, trio.Event()
             changed.set()
-            for scope, holds in self._conditions.items():
+            for scope, holds in self._scope_conditions.items():
                 if not holds():
                     scope.cancel()
 
@@ -438,7 +450,8 @@ class LeaderTable:
         usable = [view for view in self.live_nodes() if view.was_usable]
         leader = next((view for view in usable if view.member_id == leader_id), None)
         followers = [view for view in usable if view is not leader and leader_id in (0, view.leader)]
-        before, self.nearest = self.nearest, nearest(followers, leader, self.read_from, self.nearest)
+        before = self.nearest
+        self.nearest = nearest(followers, leader, self.read_from, self.nearest)
         self.read_network_s = min([view.network_s for view in self.nearest], default=0.0)
         self.write_network_s = 0.0 if leader is None else leader.network_s
         return self.nearest != before
@@ -447,24 +460,24 @@ class LeaderTable:
         """Return the leader of the highest term for which any node reports one, be it the leader or a
         follower. A node that has stepped down, or is in a later term, does not count, even if its followers
         have not noticed yet."""
-        live = [view for view in self._views.values() if view.live]
+        live_views = [view for view in self._views.values() if view.live]
         by_member = {view.member_id: view for view in self.live_nodes()}
         best: Leader | None = None
-        for view in live:
+        for view in live_views:
             if not view.leader or view.term < self._leader_term or (best and view.term <= best.term):
                 continue
             leaders_view = by_member.get(view.leader)
-            resigned = (
+            has_resigned = (
                 leaders_view is not None
                 and leaders_view.leader != leaders_view.member_id
                 and (leaders_view.term > view.term or leaders_view.led_term == view.term)
             )
-            if not resigned:
+            if not has_resigned:
                 best = Leader(view.leader, view.term)
         return best
 
 
-def _advertised(members: Sequence[TableMember]) -> list[tuple[int, str]]:
+def _advertised_addresses(members: Sequence[TableMember]) -> list[tuple[int, str]]:
     return [(member.id, address_of_url(url)) for member in members for url in member.client_urls]
 
 

@@ -51,9 +51,12 @@ class _Watch:
     """The watch of one address, and what was last logged about it."""
 
     scope: trio.CancelScope
-    up: bool = False
+    is_up: bool = False
     last_logged: str = ""
+    """The state that was last logged: "up", "lost" or a refusal's text. Empty until the first attempt has a
+    result."""
     refusal: str = ""
+    """Why the address is not a valid endpoint, if the last attempt showed that."""
     is_wanted: bool = True
     """False for a removed member. Its watch lasts until its connection ends, since it may still have calls to
     answer."""
@@ -83,7 +86,7 @@ class LeaderWatch:
         """Set when another cluster has replaced this one, which invalidates all the proxy's state."""
         self.successor: Successor | None = None
         """Set with `is_replaced`."""
-        self._configured = tuple(addresses)
+        self._configured_addresses = tuple(addresses)
         self._table = table
         self._dial = dial
         self._metadata: Mapping[str, str] = {PROXY_METADATA: proxy_id}
@@ -118,41 +121,47 @@ class LeaderWatch:
     def _reconcile(self, nursery: trio.Nursery) -> None:
         """Watch the configured addresses, the members that do not answer at them, and where a recovery may
         have moved the cluster."""
-        wanted = list(self._configured)
+        wanted_addresses = list(self._configured_addresses)
         # No member is missing before each endpoint has been tried: a tunnel may merely be slow.
-        if all(address in self._watches and self._watches[address].last_logged for address in wanted):
-            wanted += self._table.addresses_of_missing_members(self._configured)
-        wanted += self._table.addresses_after_recovery()
-        wanted = list(dict.fromkeys(wanted))[: config.MAX_ENDPOINTS]
-        for address in wanted:
+        if all(
+            address in self._watches and self._watches[address].last_logged for address in wanted_addresses
+        ):
+            wanted_addresses += self._table.addresses_of_missing_members(self._configured_addresses)
+        wanted_addresses += self._table.addresses_after_recovery()
+        wanted_addresses = list(dict.fromkeys(wanted_addresses))[: config.MAX_ENDPOINTS]
+        for address in wanted_addresses:
             if address not in self._watches:
                 self._watches[address] = _Watch(trio.CancelScope())
                 nursery.start_soon(self._keep_watching, address, self._watches[address], nursery)
         for address, watch in list(self._watches.items()):
-            watch.is_wanted = address in wanted
-            if not watch.is_wanted and not watch.up:
+            watch.is_wanted = address in wanted_addresses
+            if not watch.is_wanted and not watch.is_up:
                 del self._watches[address]
                 watch.scope.cancel()
 
     async def _keep_watching(self, address: str, watch: _Watch, nursery: trio.Nursery) -> None:
         with watch.scope:
             while watch.is_wanted:
-                pause_s, is_first = redial_pause_s(), not watch.last_logged
+                pause_s = redial_pause_s()
+                is_first_attempt = not watch.last_logged
                 try:
                     await self._watch_once(address, watch, nursery)
                 except Lost as lost:
-                    if watch.up or not watch.last_logged:
-                        event = "node down" if watch.up else "node not reachable yet"
+                    if watch.is_up or not watch.last_logged:
+                        event = "node down" if watch.is_up else "node not reachable yet"
                         self._log.warning(event, address=address, reason=str(lost))
-                    watch.up, watch.last_logged, watch.refusal = False, "lost", ""
+                    watch.is_up = False
+                    watch.last_logged = "lost"
+                    watch.refusal = ""
                 except Refused as refused:
                     if watch.last_logged != str(refused):
                         self._log.error("endpoint refused", address=address, reason=str(refused))
-                    watch.up, watch.last_logged, watch.refusal = False, str(refused), str(refused)
+                    watch.is_up = False
+                    watch.last_logged = watch.refusal = str(refused)
                     pause_s = REFUSED_PAUSE_S
                 finally:
                     self._table.on_lost(address)
-                if is_first:
+                if is_first_attempt:
                     self._reconcile(nursery)
                 self._update_no_endpoint()
                 await trio.sleep(pause_s)
@@ -192,15 +201,17 @@ class LeaderWatch:
     async def _follow(
         self, address: str, watch: _Watch, channel: Channel, updates: MessageStream, nursery: trio.Nursery
     ) -> None:
-        first = await _receive(updates, ATTEMPT_S)
-        self._observe(address, first)
-        watch.up, watch.last_logged, watch.refusal = True, "up", ""
+        first_updates = await _receive(updates, ATTEMPT_S)
+        self._observe(address, first_updates)
+        watch.is_up = True
+        watch.last_logged = "up"
+        watch.refusal = ""
         self._update_no_endpoint()
-        self._log.info("node up", address=address, node=self._name(address))
-        link = self._links[address] = self._link_to(address, first[0], channel)
+        self._log.info("node up", address=address, node=self._name_at(address))
+        link = self._links[address] = self._link_to(address, first_updates[0], channel)
         nursery.start_soon(link.run)
-        measuring = trio.CancelScope()
-        nursery.start_soon(self._measure, link, channel, measuring)
+        monitoring_scope = trio.CancelScope()
+        nursery.start_soon(self._monitor_link, link, channel, monitoring_scope)
         try:
             while True:
                 self._observe(address, await self._next_updates(address, updates, link))
@@ -212,32 +223,32 @@ class LeaderWatch:
             # Remove the link first, so that nothing selects it any more; then move its reads elsewhere.
             del self._links[address]
             self._table.on_lost(address)
-            measuring.cancel()
+            monitoring_scope.cancel()
             # A silent node may only be slow, and its link has a connection of its own, so let the link drain.
             if self._table.is_silent(address):
                 nursery.start_soon(link.drain)
             else:
                 link.close()
 
-    def _link_to(self, address: str, update: TableUpdate, watched: Channel) -> NodeLink:
+    def _link_to(self, address: str, update: TableUpdate, watch_channel: Channel) -> NodeLink:
         """Return a link to the node that has sent `update`. Behind a load balancer, a second connection may
-        never end at that node, so the link then shares the channel `watched`."""
-        node = ExpectedServer(address, update.cluster_id, update.member_id)
+        never end at that node, so the link then shares the channel `watch_channel`."""
+        expected = ExpectedServer(address, update.cluster_id, update.member_id)
         return NodeLink(
             address,
-            lambda _: checked(self._dial(address), node),
-            lambda _: checked(nullcontext(watched), node),
+            lambda _: checked(self._dial(address), expected),
+            lambda _: checked(nullcontext(watch_channel), expected),
         )
 
     async def _probe(self, address: str, timeout_s: float) -> PathFault.ValueType:
         expected = ExpectedServer(address, self._table.cluster_id)
         return await probe_path(checked(self._dial(address), expected), timeout_s)
 
-    async def _measure(self, link: NodeLink, channel: Channel, scope: trio.CancelScope) -> None:
+    async def _monitor_link(self, link: NodeLink, channel: Channel, scope: trio.CancelScope) -> None:
         with scope:
             async with trio.open_nursery() as nursery:
-                measured = partial(self._table.on_measured, link.address)
-                measure = partial(measure_round_trips, channel.ping, measured, notices_slowness=True)
+                on_measured = partial(self._table.on_measured, link.address)
+                measure = partial(measure_round_trips, channel.ping, on_measured, notices_slowness=True)
                 start_supervised(nursery, measure, partial(self._check_path, link))
 
     async def _check_path(self, link: NodeLink) -> None:
@@ -248,7 +259,8 @@ class LeaderWatch:
         while True:
             await link.wait_until_broken()
             self._table.on_path_checked(address, is_broken=True)
-            is_logged, broken_at = False, current_time()
+            broken_at = current_time()
+            is_logged = False
             while not await _carries_large_messages(link):
                 await trio.sleep(redial_pause_s())
                 if not is_logged and current_time() > broken_at + INTERVAL_S:
@@ -260,7 +272,9 @@ class LeaderWatch:
         """Probe the paths to all members, and return those that do not work."""
         table = self._table
         addresses = {
-            listed.id: address for listed in table.members if (address := table.address_of(listed.id))
+            table_member.id: address
+            for table_member in table.members
+            if (address := table.address_of(table_member.id))
         }
         return await broken_paths(
             addresses,
@@ -273,7 +287,8 @@ class LeaderWatch:
         new calls. After several election timeouts, it is dialled again. A node that is busy sending a very
         large reply is not silent: any other node would take as long."""
         timeout_s = self._table.election_timeout_s
-        received_bytes, pause_s = -1, self._table.pause_s(address)
+        pause_s = self._table.pause_s(address)
+        received_bytes = -1  # so that the loop runs at least once
         while received_bytes != link.received_bytes:
             received_bytes = link.received_bytes
             with Timeout(pause_s + timeout_s):
@@ -296,7 +311,7 @@ class LeaderWatch:
                 self.is_replaced.set()
                 raise
 
-    def _name(self, address: str) -> str:
+    def _name_at(self, address: str) -> str:
         for view in self._table.live_nodes():
             if view.address == address:
                 return self._table.name_of(view.member_id)

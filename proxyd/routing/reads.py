@@ -100,6 +100,7 @@ class _Batch:
     reads: Sequence[WaitingRead]
     serializable: bool
     failed_at: frozenset[int] = frozenset()
+    """The ids of the members that have failed these reads since they last waited."""
     is_stranded: bool = False
     """True if a node lacks a revision that the client has seen, and has no quorum to get it. The reads then
     fail instead of waiting, once the other nodes that answer have been tried."""
@@ -133,11 +134,11 @@ class Reads:
         self._links = links
         self._waiting: dict[Reader, list[_Batch]] = {}
         self._waiting_reads = 0
-        self._arrived = trio.Event()
+        self._has_waiting = trio.Event()
         self._flights: dict[_Flight, None] = {}
         self._speculative_hedge: _Flight | None = None
         """The one flight that is hedged although its node is not known to be slow."""
-        self._idle = Waiters()
+        self._hedging_task_waiter = Waiters()
         self._selector = NodeSelector(table, links)
         self._large_ranges = large_ranges
         self._counters = counters
@@ -150,9 +151,9 @@ class Reads:
     def start(self, reader: Reader, reads: Sequence[WaitingRead], *, serializable: bool) -> None:
         """Send reads to nodes, or queue them until a node is available. Reads are refused if too many are
         pending, or if a request is too large to share a stream. Deadlines must be finite."""
-        large = [read for read in reads if len(read.request) > REQUEST_BYTES_MAX]
-        if large:
-            _end(reader, large, errors.REQUEST_TOO_LARGE)
+        oversized_reads = [read for read in reads if len(read.request) > REQUEST_BYTES_MAX]
+        if oversized_reads:
+            _fail_reads(reader, oversized_reads, errors.REQUEST_TOO_LARGE)
             reads = [read for read in reads if len(read.request) <= REQUEST_BYTES_MAX]
         for first in range(0, len(reads), config.MAX_READS_TOGETHER):
             self._route(_Batch(reader, reads[first : first + config.MAX_READS_TOGETHER], serializable))
@@ -193,14 +194,15 @@ class Reads:
         while True:
             while self._waiting:
                 batches = itertools.chain.from_iterable(self._waiting.values())
-                nearest = min(read.deadline for batch in batches for read in batch.reads)
-                await pause(self._table, nearest)
-                self._retry()
-            await self._arrived.wait()
-            self._arrived = trio.Event()
+                nearest_deadline = min(read.deadline for batch in batches for read in batch.reads)
+                await pause(self._table, nearest_deadline)
+                self._retry_once()
+            await self._has_waiting.wait()
+            self._has_waiting = trio.Event()
 
-    def _retry(self) -> None:
-        waiting, self._waiting, self._waiting_reads = self._waiting, {}, 0
+    def _retry_once(self) -> None:
+        waiting, self._waiting = self._waiting, {}
+        self._waiting_reads = 0
         for batch in itertools.chain.from_iterable(waiting.values()):
             self._route(replace(batch, failed_at=frozenset()))
 
@@ -215,35 +217,35 @@ class Reads:
 
     def _send_or_enqueue(self, batch: _Batch) -> None:
         now = current_time()
-        late = [read for read in batch.reads if read.deadline <= now]
-        if late:
-            _end(batch.reader, late, timeout_error(self._table))
+        late_reads = [read for read in batch.reads if read.deadline <= now]
+        if late_reads:
+            _fail_reads(batch.reader, late_reads, timeout_error(self._table))
             batch = replace(batch, reads=[read for read in batch.reads if read.deadline > now])
         if not batch.reads:
             return
-        view = self._choose(batch)
+        view = self._choose_node(batch)
         if batch.is_stranded and (view is None or not self._table.is_usable(view, now)):
-            _end(batch.reader, batch.reads, errors.REVISION_UNREACHABLE)
+            _fail_reads(batch.reader, batch.reads, errors.REVISION_UNREACHABLE)
         elif view is None:
             self._enqueue(batch)
         elif not self._send(batch, view):
-            _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
+            _fail_reads(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
 
     def _enqueue(self, batch: _Batch) -> None:
         if self._waiting_reads + len(batch.reads) > WAITING_READS_MAX:
-            _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
+            _fail_reads(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
             return
         self._waiting.setdefault(batch.reader, []).append(batch)
         self._waiting_reads += len(batch.reads)
-        self._arrived.set()
+        self._has_waiting.set()
 
     def _send(self, batch: _Batch, view: NodeView) -> bool:
-        flight = _Flight(batch, {read.id for read in batch.reads}, {})
+        flight = _Flight(batch, unanswered={read.id for read in batch.reads}, sent_at={})
         if not self._offer(flight, batch.reads, view):
             return False
         batch.reader.expected_bytes += batch.answer_bytes * len(batch.reads)
         self._flights[flight] = None
-        self._idle.unpark()
+        self._hedging_task_waiter.unpark()
         return True
 
     def _offer(self, flight: _Flight, reads: Sequence[WaitingRead], view: NodeView) -> bool:
@@ -257,7 +259,7 @@ class Reads:
     async def _hedge_overdue(self) -> None:
         while True:
             if not self._flights:
-                await self._idle.park()
+                await self._hedging_task_waiter.park()
             await trio.sleep(self._table.hedging.overdue_after_s / 2)
             await trio.lowlevel.checkpoint()  # this process may have been descheduled: first read the answers
             now = current_time()
@@ -269,14 +271,15 @@ class Reads:
         """Send a flight's unanswered reads to one more node. Only one flight at a time may be hedged on
         suspicion. There is no limit for flights whose nodes are all known to be slow."""
         reads = [read for read in flight.batch.reads if read.id in flight.unanswered]
-        if sum([self._table.is_usable(asked, now) for asked in flight.sent_at]) > 1:
+        usable_nodes_asked = sum([self._table.is_usable(asked, now) for asked in flight.sent_at])
+        if usable_nodes_asked > 1:
             reads = [read for read in reads if not may_be_costly(read)]
-        tried = flight.batch.failed_at | {view.member_id for view in flight.sent_at}
-        view = next_node(self._selector.in_turn(), tried)
+        tried_ids = flight.batch.failed_at | {view.member_id for view in flight.sent_at}
+        view = next_node(self._selector.in_turn(), tried_ids)
         if not reads or view is None or flight.batch.reader.has_left or self._is_slow(view, now):
             return
         if not all(self._is_slow(asked, now) for asked in flight.sent_at):
-            if (self._speculative_hedge or flight) is not flight:
+            if self._speculative_hedge not in (None, flight):
                 return
             self._speculative_hedge = flight
         self._offer(flight, reads, view)
@@ -311,16 +314,16 @@ class Reads:
         """Return the results of a hedged flight that count, and avoid the nodes that got the flight earlier
         but have not answered yet. A hedge's failures do not count, because the first node will still answer
         or fail."""
-        earlier = list(itertools.takewhile(lambda asked: asked is not view, flight.sent_at))
-        first = [
+        nodes_asked_earlier = list(itertools.takewhile(lambda asked: asked is not view, flight.sent_at))
+        counting_results = [
             result
             for result in results
-            if result.id in flight.unanswered and (not earlier or _is_answer(result))
+            if result.id in flight.unanswered and (not nodes_asked_earlier or _is_answer(result))
         ]
-        if first:
-            for overtaken in earlier:
+        if counting_results:
+            for overtaken in nodes_asked_earlier:
                 overtaken.avoided_until = current_time() + AVOIDED_S
-        return first
+        return counting_results
 
     def _deliver(self, batch: _Batch, member_id: int, results: Sequence[ReadResult]) -> None:
         """Pass a node's results on to their reader, except those that are retried.
@@ -346,24 +349,24 @@ class Reads:
         self, batch: _Batch, member_id: int, results: Sequence[ReadResult]
     ) -> list[ReadResult]:
         """Retry the reads that another node, or a separate call, may answer. Return the other results."""
-        large: set[int] = set()
+        large_ids: set[int] = set()
         if self._tasks is not None:
-            large = {result.id for result in results if result.code and _is_too_large(result)}
+            large_ids = {result.id for result in results if result.code and _is_too_large(result)}
             for read in batch.reads:
-                if read.id in large and not batch.reader.fetch_separately(read):
+                if read.id in large_ids and not batch.reader.fetch_separately(read):
                     self._tasks.start_soon(self._fetch_large, batch.reader, read, batch.serializable)
-        refused = {result.id for result in results if result.code == errors.UNAVAILABLE}
+        refused_ids = {result.id for result in results if result.code == errors.UNAVAILABLE}
         now = current_time()
-        retried = [read for read in batch.reads if read.id in refused and read.deadline > now]
-        self._counters.retried += len(retried)
-        retry = replace(batch, reads=retried, failed_at=batch.failed_at | {member_id})
+        retried_reads = [read for read in batch.reads if read.id in refused_ids and read.deadline > now]
+        self._counters.retried += len(retried_reads)
+        retry = replace(batch, reads=retried_reads, failed_at=batch.failed_at | {member_id})
         if self._table.leader is None and any(
             errors.REVISION_UNREACHABLE.matches(refusal) for refusal in results
         ):
             retry.is_stranded = True
         self._route(retry)
-        unfinished = large | {read.id for read in retried}
-        return [result for result in results if result.id not in unfinished]
+        unfinished_ids = large_ids | {read.id for read in retried_reads}
+        return [result for result in results if result.id not in unfinished_ids]
 
     async def _fetch_large(self, reader: Reader, read: WaitingRead, serializable: bool) -> None:
         """Fetch a reply that is too large for the stream."""
@@ -380,14 +383,14 @@ class Reads:
             reader.fail(error)
 
     def _hold(self, batch: _Batch, results: Sequence[ReadResult]) -> None:
-        answered = {result.id for result in results}
-        reads = [read for read in batch.reads if read.id in answered]
+        answered_ids = {result.id for result in results}
+        reads = [read for read in batch.reads if read.id in answered_ids]
         answer_bytes = sum(len(result.body) for result in results) // len(results) + 1
         batch.reader.held.append(
             replace(batch, reads=reads, failed_at=frozenset(), answer_bytes=answer_bytes)
         )
 
-    def _choose(self, batch: _Batch) -> NodeView | None:
+    def _choose_node(self, batch: _Batch) -> NodeView | None:
         """Return the node for these reads, or None if they have to wait."""
         if self._table.leader is None and not batch.serializable:
             return None
@@ -404,6 +407,6 @@ def _is_answer(result: ReadResult) -> bool:
     return result.code == errors.OK or result.code in REFUSALS or _is_too_large(result)
 
 
-def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:
+def _fail_reads(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:
     fields = failure_fields(error.status())
     reader.finish([ReadResult(read.id, *fields) for read in reads])

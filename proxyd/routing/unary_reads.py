@@ -23,18 +23,18 @@ from raftd.shared.transport.call import Call
 class _Callers(Reader):
     """The callers of the reads in one message. A read's id is the index of its call.
 
-    Invariant: a read counts in its connection's `reads`, and in `_missing`, until it is released. That
-    happens once: when it has its result, continues as a separate call, or is withdrawn.
+    Invariant: a read counts in its connection's `reads`, and in `_unreleased_count`, until it is released.
+    That happens once: when it has its result, continues as a separate call, or is withdrawn.
     """
 
     __slots__ = (
-        "_callers_left",
         "_calls",
         "_connections",
+        "_departed_callers",
         "_fetch",
         "_is_answered",
-        "_missing",
         "_on_answered",
+        "_unreleased_count",
     )
 
     def __init__(
@@ -51,8 +51,8 @@ class _Callers(Reader):
         """Called when the first results arrive."""
         self._fetch = fetch
         self._is_answered = False
-        self._missing = len(calls)
-        self._callers_left = 0
+        self._unreleased_count = len(calls)
+        self._departed_callers = 0
 
     def connection_of(self, read: WaitingRead) -> ConnectionState:
         return self._connections[read.id]
@@ -69,8 +69,8 @@ class _Callers(Reader):
 
     def on_caller_left(self) -> bool:
         """Record that a caller has left. Return True if all have, before any result."""
-        self._callers_left += 1
-        if self._callers_left < len(self._calls) or self._is_answered:
+        self._departed_callers += 1
+        if self._departed_callers < len(self._calls) or self._is_answered:
             return False
         for index in range(len(self._calls)):
             self._release(index)
@@ -86,7 +86,7 @@ class _Callers(Reader):
 
     def _release(self, index: int) -> None:
         self._connections[index].reads -= 1
-        self._missing -= 1
+        self._unreleased_count -= 1
 
     def _fail(self, error: Exception) -> None:
         """Fail the calls that have no result yet."""
@@ -94,7 +94,7 @@ class _Callers(Reader):
         self._note_answer()
 
     def _note_answer(self) -> None:
-        if not self._missing:
+        if not self._unreleased_count:
             # Break the reference cycle, which would keep all calls alive until a garbage collection.
             self.finish, self.fail = _reject_second_result, _log_failure
         if not self._is_answered:
@@ -143,7 +143,8 @@ class UnaryReads(ReadBatches):
             connection.reads += 1
         reads = []
         for index, (call, request, txn) in enumerate(batch):
-            connection, deadline = connections[index], waiting_deadline(self._table, call.deadline, now)
+            connection = connections[index]
+            deadline = waiting_deadline(self._table, call.deadline, now)
             # Connections with few reads count as one client, so that a node reads their keys together.
             client = connection.number if connection.reads > BUSY_CALLS else 0
             reads.append(WaitingRead(index, request, txn, 0, deadline, client))

@@ -100,7 +100,7 @@ class ClientWatch:
         return True
 
 
-class Kept:
+class CacheSize:
     """The total size of the events that all feeds have cached."""
 
     def __init__(self) -> None:
@@ -111,11 +111,13 @@ class Feed:
     """One shared range. The watches in `members` have been sent all events below the feed's `next_revision`,
     or below their own `next_revision` if that is higher.
 
-    `_recent` caches all events with first_cached ≤ revision < next_revision, so a watch that starts slightly
-    in the past needs no catch-up. `expected` counts the catch-ups that will join this feed.
+    `_cached_batches` has all events with first_cached ≤ revision < next_revision, so a watch that starts
+    slightly in the past needs no catch-up. `pending_catch_ups` counts the catch-ups that will join this feed.
     """
 
-    def __init__(self, key_range: KeyRange, next_revision: int, kept: Kept, *, prev_kv: bool) -> None:
+    def __init__(
+        self, key_range: KeyRange, next_revision: int, total_cache_size: CacheSize, *, prev_kv: bool
+    ) -> None:
         self.key_range = key_range
         self.next_revision = next_revision
         self.first_cached = next_revision
@@ -131,15 +133,15 @@ class Feed:
         self.is_served = False
         """True once the current node has served the feed."""
         self.members: dict[ClientWatch, None] = {}
-        self.expected = 0
+        self.pending_catch_ups = 0
         self._failure: Exception | None = None
-        self._recent: deque[EventBatch] = deque()
-        self._recent_bytes = 0
-        self._kept = kept
+        self._cached_batches: deque[EventBatch] = deque()
+        self._cached_bytes = 0
+        self._total_cache_size = total_cache_size
 
     @property
     def is_wanted(self) -> bool:
-        return bool(self.members) or self.expected > 0
+        return bool(self.members) or self.pending_catch_ups > 0
 
     @property
     def is_blamed(self) -> bool:
@@ -158,7 +160,7 @@ class Feed:
             watch.sink.on_failed(watch, self._failure)
             return
         assert watch.next_revision >= self.first_cached, (watch.next_revision, self.first_cached)
-        for batch in self._recent:
+        for batch in self._cached_batches:
             if not watch.deliver(batch):
                 watch.sink.on_paused(watch)
                 return
@@ -170,14 +172,14 @@ class Feed:
         watch.feed = None
         watch.next_revision = max(watch.next_revision, self.next_revision)
 
-    def deliver(self, answer: EventBatch) -> None:
+    def deliver(self, received_batch: EventBatch) -> None:
         """Deliver events from a node, skipping duplicates.
 
         A watch whose client's outbox is full leaves the feed, so that it delays no other watch, and catches
         up later. `leave` advances a watch to the feed's `next_revision`, so the feed's `next_revision` must
         advance only after the delivery. Otherwise such a watch would skip the batch that it could not take.
         """
-        batch = answer.since(self.next_revision)
+        batch = received_batch.since(self.next_revision)
         if batch is None:
             return
         for watch in self._deliver_together(batch):
@@ -243,19 +245,22 @@ class Feed:
             watch.sink.on_failed(watch, error)
 
     def drop_cache(self) -> None:
-        self._recent.clear()
-        self._kept.size_bytes -= self._recent_bytes
-        self._recent_bytes = 0
+        self._cached_batches.clear()
+        self._total_cache_size.size_bytes -= self._cached_bytes
+        self._cached_bytes = 0
         self.first_cached = self.next_revision
 
     def _add_to_cache(self, batch: EventBatch) -> None:
-        self._recent.append(batch)
-        self._recent_bytes += batch.size_bytes
-        self._kept.size_bytes += batch.size_bytes
-        if self._kept.size_bytes > CACHE_BYTES:
+        self._cached_batches.append(batch)
+        self._cached_bytes += batch.size_bytes
+        self._total_cache_size.size_bytes += batch.size_bytes
+        if self._total_cache_size.size_bytes > CACHE_BYTES:
             self.drop_cache()
-        while len(self._recent) > config.WATCH_CACHE_BATCHES or self._recent_bytes > config.WATCH_CACHE_BYTES:
-            dropped = self._recent.popleft()
-            self._recent_bytes -= dropped.size_bytes
-            self._kept.size_bytes -= dropped.size_bytes
+        while (
+            len(self._cached_batches) > config.WATCH_CACHE_BATCHES
+            or self._cached_bytes > config.WATCH_CACHE_BYTES
+        ):
+            dropped = self._cached_batches.popleft()
+            self._cached_bytes -= dropped.size_bytes
+            self._total_cache_size.size_bytes -= dropped.size_bytes
             self.first_cached = dropped.last + 1

@@ -15,7 +15,7 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.permanent_errors import Refused, ignore
 from proxyd.routing.reads import Reads
-from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
+from proxyd.watch.feed import CacheSize, ClientWatch, Feed, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.serving.frontend.send_pacing import SendPacing
 from raftd.serving.frontend.watch_rules import METHOD, refusal_text
@@ -49,7 +49,7 @@ class WatchLimits:
     def __init__(self) -> None:
         self.catch_ups = trio.CapacityLimiter(config.MAX_CATCH_UPS)
         self.feeds = 0
-        self.kept = Kept()
+        self.cache_size = CacheSize()
         self.progress_turn = trio.Lock()
 
 
@@ -84,17 +84,18 @@ class SharedWatches:
         self.notify_s = notify_s
         self._reads = reads
         self._feeds: dict[KeyRange, Feed] = {}
-        self._kept = self.common.kept
         self._seen_revision = 0
         self._seen_compacted_revision = 0
-        self._reached_revision = 0
-        self._asking: dict[ProgressWaiter, None] = {}
-        self._asked_now: dict[ProgressWaiter, int] = {}
+        self._progress_revision = 0
+        """The highest revision in an answer to a progress request."""
+        self._waiters_to_ask: dict[ProgressWaiter, None] = {}
+        """The waiters for which no progress request has been sent yet."""
+        self._waiters_in_flight: dict[ProgressWaiter, int] = {}
         """The waiters of progress requests in flight, each with the request's number."""
-        self._asking_later: dict[ProgressWaiter, int] = {}
+        self._waiters_for_revision: dict[ProgressWaiter, int] = {}
         """The waiters for a revision that the store has not reached yet."""
-        self._idle = trio.CancelScope()
-        self._answered = trio.Event()
+        self._periodic_wait = trio.CancelScope()
+        self._progress_answered = trio.Event()
         self._has_feeds = trio.Event()
         self._is_lookup_wanted = trio.Event()
         self._awaiting_lookup: list[Callable[[], None]] = []
@@ -104,7 +105,13 @@ class SharedWatches:
     async def run(self) -> None:
         """Run until cancelled."""
         async with trio.open_nursery() as nursery:
-            start_supervised(nursery, self.upstream.run, self.pacing.run, self._ask_progress, self._notify)
+            start_supervised(
+                nursery,
+                self.upstream.run,
+                self.pacing.run,
+                self._keep_asking_progress,
+                self._notify_periodically,
+            )
             start_supervised(nursery, self._look_up_revisions)
 
     # Revisions.
@@ -132,13 +139,14 @@ class SharedWatches:
         """
         while True:
             await self._is_lookup_wanted.wait()
-            waiting, self._awaiting_lookup, self._is_lookup_wanted = self._awaiting_lookup, [], trio.Event()
+            callbacks, self._awaiting_lookup = self._awaiting_lookup, []
+            self._is_lookup_wanted = trio.Event()
             try:
                 result = await self._reads.execute(_ANY_READ, current_time() + ATTEMPT_S, txn=True)
                 if result.code == errors.OK:
                     self.saw_revision(revision_of(result.body))
             finally:
-                for done in waiting:
+                for done in callbacks:
                     done()
 
     async def refusal(self, key_range: KeyRange) -> str:
@@ -148,8 +156,8 @@ class SharedWatches:
             return ""
         key, range_end = key_range
         # Permissions are checked for both branches, but only the empty one is executed.
-        unread = RangeRequest(key=key, range_end=range_end)
-        probe = TxnRequest(failure=[RequestOp(request_range=unread)]).SerializeToString()
+        range_request = RangeRequest(key=key, range_end=range_end)
+        probe = TxnRequest(failure=[RequestOp(request_range=range_request)]).SerializeToString()
         deadline = current_time() + ATTEMPT_S
         result = await self._reads.execute(probe, deadline, txn=True)
         is_refused = errors.PERMISSION_DENIED_ERROR.matches(result) or errors.needs_login(result)
@@ -189,7 +197,7 @@ class SharedWatches:
         when done."""
         feed = self._feed_for(watch)
         if verify_first or not self.has_reached(watch, feed):
-            feed.expected += 1
+            feed.pending_catch_ups += 1
             return feed
         feed.join(watch)
         self._drop_if_unwanted(feed)
@@ -202,7 +210,7 @@ class SharedWatches:
 
     def on_catch_up_ended(self, feed: Feed) -> None:
         """Record that a catch-up for this feed has ended, successfully or not."""
-        feed.expected -= 1
+        feed.pending_catch_ups -= 1
         self._drop_if_unwanted(feed)
 
     def detach(self, watch: ClientWatch) -> None:
@@ -215,10 +223,12 @@ class SharedWatches:
     def _feed_for(self, watch: ClientWatch) -> Feed:
         feed = self._feeds.get(watch.key_range)
         if feed is None:
-            start = self.known_revision + 1
-            if start - watch.next_revision <= config.WATCH_RECENT_REVISIONS:
-                start = min(start, watch.next_revision)
-            feed = Feed(watch.key_range, start, self._kept, prev_kv=watch.options.prev_kv)
+            start_revision = self.known_revision + 1
+            if start_revision - watch.next_revision <= config.WATCH_RECENT_REVISIONS:
+                start_revision = min(start_revision, watch.next_revision)
+            feed = Feed(
+                watch.key_range, start_revision, self.common.cache_size, prev_kv=watch.options.prev_kv
+            )
             self._feeds[watch.key_range] = feed
             self.common.feeds += 1
             self.upstream.add(feed)
@@ -252,53 +262,63 @@ class SharedWatches:
 
     def give_up(self, feed: Feed) -> Status:
         """Cancel all watches of a feed that is suspected of crashing nodes, and return the error."""
-        reason = Status(errors.UNAVAILABLE, LOST_TEXT)
-        self._on_failed(feed, reason)
-        return reason
+        error = Status(errors.UNAVAILABLE, LOST_TEXT)
+        self._on_failed(feed, error)
+        return error
 
     # Progress.
 
     def ask_progress(self, waiter: ProgressWaiter) -> None:
         """Request progress. `waiter.on_progress` is called with the answer to a request sent after this
         call."""
-        self._asking[waiter] = None
-        self._idle.cancel()
+        self._waiters_to_ask[waiter] = None
+        self._periodic_wait.cancel()
 
     def leave(self, waiter: ProgressWaiter) -> None:
         """Forget a stream that has ended."""
-        self._asking.pop(waiter, None)
-        self._asked_now.pop(waiter, None)
-        self._asking_later.pop(waiter, None)
+        self._waiters_to_ask.pop(waiter, None)
+        self._waiters_in_flight.pop(waiter, None)
+        self._waiters_for_revision.pop(waiter, None)
         self.streams.pop(waiter, None)
 
     def _on_progress(self, revision: int, request_number: int) -> None:
         self.saw_revision(revision)
-        self._reached_revision = max(self._reached_revision, revision)
-        for waiter in [waiter for waiter, asked in self._asked_now.items() if asked <= request_number]:
-            del self._asked_now[waiter]
-            if wanted := waiter.on_progress(revision):
-                self._asking_later[waiter] = wanted
-        for waiter in [
-            asking for asking, wanted in self._asking_later.items() if wanted <= self.known_revision
-        ]:
-            del self._asking_later[waiter]
-            self._asking[waiter] = None
-        self._answered.set()
+        self._progress_revision = max(self._progress_revision, revision)
+        answered_waiters = [
+            waiter for waiter, number in self._waiters_in_flight.items() if number <= request_number
+        ]
+        for waiter in answered_waiters:
+            del self._waiters_in_flight[waiter]
+            if wanted_revision := waiter.on_progress(revision):
+                self._waiters_for_revision[waiter] = wanted_revision
+        due_waiters = [
+            waiter
+            for waiter, wanted_revision in self._waiters_for_revision.items()
+            if wanted_revision <= self.known_revision
+        ]
+        for waiter in due_waiters:
+            del self._waiters_for_revision[waiter]
+            self._waiters_to_ask[waiter] = None
+        self._progress_answered.set()
 
-    async def _ask_progress(self) -> None:
+    async def _keep_asking_progress(self) -> None:
         """Request progress from the node when a client asks, and periodically for the feeds themselves."""
         while True:
             while not self._feeds:
-                self._asked_now, self._asking = {}, {}
+                self._waiters_in_flight, self._waiters_to_ask = {}, {}
                 self._has_feeds = trio.Event()
                 await self._has_feeds.wait()
-            if not (self._asking or self._asked_now):
-                with trio.CancelScope() as self._idle:
+            if not (self._waiters_to_ask or self._waiters_in_flight):
+                with trio.CancelScope() as self._periodic_wait:
                     await self._wait_for_turn()
             self._drop_unwanted()
             if not self._feeds:  # without feeds, no waiter has a watch left
-                self._asked_now, self._asking = {}, {}
-            elif self._asked_now or self._asking or self.known_revision > self._reached_revision:
+                self._waiters_in_flight, self._waiters_to_ask = {}, {}
+            elif (
+                self._waiters_in_flight
+                or self._waiters_to_ask
+                or self.known_revision > self._progress_revision
+            ):
                 await self._ask_once()
 
     async def _wait_for_turn(self) -> None:
@@ -310,20 +330,23 @@ class SharedWatches:
                 await trio.sleep(POLL_S)
 
     async def _ask_once(self) -> None:
-        self._answered = trio.Event()
+        self._progress_answered = trio.Event()
         request_number = self.upstream.ask_progress()
-        self._asked_now = {**dict.fromkeys(self._asking, request_number), **self._asked_now}
-        self._asking = {}
+        self._waiters_in_flight = {
+            **dict.fromkeys(self._waiters_to_ask, request_number),
+            **self._waiters_in_flight,
+        }
+        self._waiters_to_ask = {}
         with trio.move_on_after(ATTEMPT_S):
-            await self._answered.wait()
-        if self._asking:
+            await self._progress_answered.wait()
+        if self._waiters_to_ask:
             await trio.sleep(POLL_S * random.uniform(*config.REDIAL_JITTER))
 
     def _drop_unwanted(self) -> None:
         for feed in [feed for feed in self._feeds.values() if not feed.is_wanted]:
             self._drop_if_unwanted(feed)
 
-    async def _notify(self) -> None:
+    async def _notify_periodically(self) -> None:
         while True:
             await trio.sleep(self.notify_s * random.uniform(*limits.WATCH_NOTIFY_JITTER))
             for stream in list(self.streams):

@@ -39,7 +39,7 @@ RESUME_BELOW_BYTES: Final = config.WATCH_OUTBOX_BYTES // 2
 
 class WatchStream(WatchFrontend):
     """One client's stream and its watches. Each watch is either on a feed, catching up (`scope` is set), or
-    paused because the client reads too slowly (in `_paused`)."""
+    paused because the client reads too slowly (in `_paused_watches`)."""
 
     def __init__(self, shared_watches: SharedWatches, table: LeaderTable, stream: ServedStream) -> None:
         super().__init__(
@@ -48,18 +48,18 @@ class WatchStream(WatchFrontend):
         self._shared = shared_watches
         self._table = table
         self._watches: dict[int, ClientWatch] = {}
-        self._paused: dict[ClientWatch, None] = {}
-        self._owed_progress = 0
+        self._paused_watches: dict[ClientWatch, None] = {}
+        self._progress_responses_owed = 0
         """The progress responses owed to the client. At most two: one for the request in flight, and one for
         all later requests."""
         self._owes_notifications = False
-        self._refusal = ""
+        self._permission_refusal = ""
         """Why the user may not create the current watch; empty if they may."""
         self._outbox = Outbox(self._wake_writer, self._send_at_once, self.backlog)
         self._store_revision = 0
-        self._oldest_available = math.inf
-        """`_store_revision` and `_oldest_available`, a revision that is known not to be compacted, are looked
-        up once for all requests that arrive together."""
+        self._uncompacted_revision = math.inf
+        """The oldest revision that is known not to be compacted. Like `_store_revision`, it is looked up once
+        for all requests that arrive together."""
         self._catch_up_limit = trio.CapacityLimiter(config.MAX_CATCH_UPS)
         """Keeps this stream's backlog of catch-ups out of the queue that all streams share."""
 
@@ -82,7 +82,8 @@ class WatchStream(WatchFrontend):
         return FEED_WATCHES * self._shared.common.feeds
 
     def _on_requests(self) -> None:
-        self._store_revision, self._oldest_available = 0, math.inf
+        self._store_revision = 0
+        self._uncompacted_revision = math.inf
 
     def _read_store_state(self, request: WatchCreateRequest, done: Callable[[], None]) -> None:
         if self._shared.is_per_user:
@@ -91,11 +92,11 @@ class WatchStream(WatchFrontend):
             self._check_start(request, done)
 
     async def _check_permission(self, request: WatchCreateRequest) -> None:
-        self._refusal = await self._shared.refusal(_key_range(request))
+        self._permission_refusal = await self._shared.refusal(_key_range(request))
 
     def _check_start(self, request: WatchCreateRequest, done: Callable[[], None]) -> None:
-        start = request.start_revision
-        if not self._store_revision and (not start or self._is_ahead(request)):
+        start_revision = request.start_revision
+        if not self._store_revision and (not start_revision or self._starts_in_future(request)):
             self._shared.refresh_revision(partial(self._on_revision, request, done))
         else:
             self._check_compaction(request, done)
@@ -109,21 +110,21 @@ class WatchStream(WatchFrontend):
         """If the watch may start at a compacted revision, find out whether it does. Then call `done`. The
         watch cannot be relied on to fail by itself: a feed, or a node that is behind, may still have events
         that have just been compacted."""
-        if 0 < request.start_revision < self._oldest_available:
+        if 0 < request.start_revision < self._uncompacted_revision:
             self._after(partial(self._look_up_compaction, request), done)
         else:
             done()
 
     async def _look_up_compaction(self, request: WatchCreateRequest) -> None:
         if await self._shared.has_all_since(request.start_revision, request.key or b"\0"):
-            self._oldest_available = float(request.start_revision)
+            self._uncompacted_revision = float(request.start_revision)
 
-    def _is_ahead(self, request: WatchCreateRequest) -> bool:
+    def _starts_in_future(self, request: WatchCreateRequest) -> bool:
         """True if the watch starts later than the next known revision."""
         return request.start_revision > self._shared.known_revision + 1
 
     def _ask_progress(self, done: Callable[[], None]) -> None:
-        self._owed_progress = min(self._owed_progress + 1, 2)
+        self._progress_responses_owed = min(self._progress_responses_owed + 1, 2)
         self._ask_if_synced()
         done()
 
@@ -134,7 +135,7 @@ class WatchStream(WatchFrontend):
         if request.ByteSize() > REQUEST_BYTES_MAX:
             # Refuse the request here, because all other watches share the stream to the node.
             return errors.REQUEST_TOO_LARGE.text
-        return self._refusal
+        return self._permission_refusal
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
         header = self._current_header() if request.start_revision else self._header(self._store_revision)
@@ -151,7 +152,7 @@ class WatchStream(WatchFrontend):
         self._watches[watch.id] = watch
         self._shared.watches += 1
         self._outbox.put(control_response(header, watch.id, created=True))
-        self._attach(watch, verify_first=self._is_ahead(request))
+        self._attach(watch, verify_first=self._starts_in_future(request))
 
     def _attach(self, watch: ClientWatch, *, verify_first: bool = False) -> None:
         """Attach a watch to its feed. With `verify_first`, a node decides whether it may wait for a future
@@ -192,8 +193,8 @@ class WatchStream(WatchFrontend):
         for watch in list(self._watches.values()):
             if watch.position - 1 > revision:
                 is_compacted = watch.position < successor.compacted_revision
-                first = successor.compacted_revision if is_compacted else successor.revision + 1
-                self._cancel(watch, compact_revision=first)
+                compact_revision = successor.compacted_revision if is_compacted else successor.revision + 1
+                self._cancel(watch, compact_revision=compact_revision)
 
     def notify_resume_points(self) -> None:
         """Send a progress notification to each watch that a compaction may have overtaken, whether it asked
@@ -207,7 +208,7 @@ class WatchStream(WatchFrontend):
     def _end(self, watch: ClientWatch) -> None:
         del self._watches[watch.id]
         self._shared.watches -= 1
-        self._paused.pop(watch, None)
+        self._paused_watches.pop(watch, None)
         self._shared.detach(watch)
         if watch.scope is not None:
             watch.scope.cancel()
@@ -228,7 +229,7 @@ class WatchStream(WatchFrontend):
         self._outbox.put(*[joined((header, watch.encoded_id, *encoded)) for watch in watches])
 
     def on_paused(self, watch: ClientWatch) -> None:
-        self._paused[watch] = None
+        self._paused_watches[watch] = None
 
     @ends_its_call
     def on_compacted(self, watch: ClientWatch, compact_revision: int) -> None:
@@ -246,7 +247,7 @@ class WatchStream(WatchFrontend):
     # Progress.
 
     def _ask_if_synced(self) -> None:
-        if self._owed_progress and self._is_synced:
+        if self._progress_responses_owed and self._is_synced:
             self._shared.ask_progress(self)
 
     @property
@@ -260,6 +261,7 @@ class WatchStream(WatchFrontend):
 
     @ends_its_call
     def on_progress(self, revision: int) -> int:
+        """See `ProgressWaiter`."""
         if revision < self._outbox.shown_revision:
             return self._outbox.shown_revision  # the node that answered is behind what the client has seen
         if self._owes_notifications:
@@ -269,20 +271,21 @@ class WatchStream(WatchFrontend):
                     if watch.is_quiet:
                         self._outbox.put(control_response(self._header(revision), watch.id))
                     watch.is_quiet = True
-        if not self._owed_progress or not self._is_synced:
+        if not self._progress_responses_owed or not self._is_synced:
             return 0
         if not all(watch.is_confirmed for watch in self._watches.values()):
             return revision  # requested before the node had confirmed one of the watches
-        wanted = max(watch.next_revision for watch in self._watches.values()) - 1
-        if wanted > revision:
-            return wanted  # a watch waits for its first revision
-        self._owed_progress -= 1
+        needed_revision = max(watch.next_revision for watch in self._watches.values()) - 1
+        if needed_revision > revision:
+            return needed_revision  # a watch waits for its first revision
+        self._progress_responses_owed -= 1
         self._outbox.put(control_response(self._header(revision), INVALID_WATCH_ID))
-        return revision if self._owed_progress else 0
+        return revision if self._progress_responses_owed else 0
 
     # Responses.
 
     def _header(self, revision: int) -> bytes:
+        """Return the header for `revision`, or for a later one if the client has already been shown that."""
         return self._header_at(self._outbox.show(revision))
 
     def _header_at(self, revision: int) -> bytes:
@@ -302,7 +305,7 @@ class WatchStream(WatchFrontend):
             self._resume_paused()
 
     def _resume_paused(self) -> None:
-        paused, self._paused = self._paused, {}
+        paused, self._paused_watches = self._paused_watches, {}
         for watch in paused:
             self._attach(watch)
         if paused:

@@ -83,30 +83,30 @@ class Sources:
     """Chooses the node that serves watches."""
 
     def __init__(self, table: LeaderTable, links: Mapping[str, NodeLink], refused: Refused = ignore) -> None:
-        self._refused = refused
+        self._on_refused = refused
         self._table = table
         self._links = links
-        self._choice = NodeSelector(table, links)
+        self._selector = NodeSelector(table, links)
 
     def choose(self, besides: str = "") -> NodeView | None:
         """Return one of the best nodes, excluding the address `besides` unless it is the only one. Raises
         Status if every endpoint refuses this proxy."""
         if self._table.no_endpoint:
             raise timeout_error(self._table).status()
-        best = self._choice.best(besides)
+        best = self._selector.best(besides)
         return random.choice(best) if best else None  # spread many proxies over the nodes
 
     def has_better_node(self, address: str) -> bool:
         """True if another node would serve better than the one at this address."""
-        ranks = {view.address: rank for view, rank in self._choice.ranks().items()}
-        own = ranks.pop(address, None)
+        ranks = {view.address: rank for view, rank in self._selector.ranks().items()}
+        own_rank = ranks.pop(address, None)
         # Moving all watches is not worth it for a node that is cut off too.
-        return any(own is None or rank < min(own, Rank.CUT_OFF) for rank in ranks.values())
+        return any(own_rank is None or rank < min(own_rank, Rank.CUT_OFF) for rank in ranks.values())
 
     def is_merely_slow(self, view: NodeView) -> bool:
         """True if the node is distant or behind, but can be expected to deliver its events in the end."""
         is_behind = self._table.health(view, current_time()) is NodeHealth.BEHIND
-        is_distant = self._choice.ranks().get(view) in (Rank.FOLLOWER, Rank.LEADER)
+        is_distant = self._selector.ranks().get(view) in (Rank.FOLLOWER, Rank.LEADER)
         return is_distant or (is_behind and bool(view.leader) and view.lag_s < STAY_LAG_MAX_S)
 
     async def wait_change(self) -> None:
@@ -166,7 +166,7 @@ class Sources:
                 pass  # the node has ended the stream, or was never reached: the caller chooses the next
             nursery.cancel_scope.cancel()
         if failure is not None and is_permanent(failure):
-            self._refused(failure)
+            self._on_refused(failure)
             raise failure
         # A process that dies has its connections closed. One that has fallen silent may only be stalled.
         if view.leaving or view.silent or (failure and failure.reason in (Reason.STOPPING, Reason.NO_ANSWER)):
@@ -194,20 +194,26 @@ class Upstream:
         self._feeds: dict[Feed, None] = {}
         self._to_create: OrderedDict[Feed, None] = OrderedDict()
         self._suspects: dict[Feed, None] = {}
-        """Feeds that may have crashed the last node. They are created after all others, one at a time."""
+        """A feed is a *suspect* if a node died between receiving the feed's watch and serving it: the feed's
+        history may have overloaded that node. Suspects are created after all other feeds, one at a time."""
         self._to_cancel: OrderedDict[int, None] = OrderedDict()
         # Progress requests are numbered. Only one is in flight at a time, because a node may answer several
         # with one response.
-        self._asked = self._sent = self._answered = 0
-        self._by_id: dict[int, tuple[Feed, Fragments]] = {}
-        self._last_id = 0
-        self._previous: NodeView | None = None
-        self._moved: set[Feed] = set()
-        """The node of the last stream, and the feeds that it was serving."""
+        self._last_progress_asked = 0
+        self._last_progress_sent = 0
+        self._last_progress_answered = 0
+        self._by_watch_id: dict[int, tuple[Feed, Fragments]] = {}
+        self._last_watch_id = 0
+        self._previous_node: NodeView | None = None
+        """The node of the last stream."""
+        self._moved_feeds: set[Feed] = set()
+        """The feeds that `_previous_node` was serving."""
         self._is_returning = False
+        """True if the next stream must go back to `_previous_node`, which may still have compacted
+        history."""
         self._work = trio.Event()
         self.resumptions = 0
-        self._served = 0
+        self._advancing_responses = 0
         """The number of responses that have advanced a feed."""
         self.move_delay_s = 0.0
         """See `Reader`. The value grows while no node advances the feeds, because a node that is collecting
@@ -215,7 +221,7 @@ class Upstream:
         node has caught all feeds up."""
 
     def is_in_revision(self) -> bool:
-        return any(fragments.is_incomplete for _, fragments in self._by_id.values())
+        return any(fragments.is_incomplete for _, fragments in self._by_watch_id.values())
 
     def survives_compaction(self, revision: int) -> bool:
         return all(is_whole(feed.next_revision, revision, prev_kv=feed.prev_kv) for feed in self._feeds)
@@ -229,21 +235,21 @@ class Upstream:
         del self._feeds[feed]
         self._to_create.pop(feed, None)
         self._suspects.pop(feed, None)
-        self._moved.discard(feed)
-        self._stop(feed)
+        self._moved_feeds.discard(feed)
+        self._cancel_watch(feed)
 
     def renew(self, feed: Feed) -> None:
         """Recreate a feed's watch from its next revision, for example because its options have changed."""
-        self._stop(feed)
+        self._cancel_watch(feed)
         if feed not in self._suspects:  # suspects are created later, one at a time
             self._to_create[feed] = None
             self._work.set()
 
     def ask_progress(self) -> int:
         """Request progress for the feeds. Return the request's number."""
-        self._asked += 1
+        self._last_progress_asked += 1
         self._work.set()
-        return self._asked
+        return self._last_progress_asked
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -257,7 +263,7 @@ class Upstream:
 
     async def _follow_nodes(self) -> None:
         """Watch the feeds at one node after another. Raises Status for a permanent refusal."""
-        failed = ""
+        failed_address = ""
         while True:
             while not self._feeds:
                 self._work = trio.Event()
@@ -265,31 +271,34 @@ class Upstream:
             if any(feed.is_blamed for feed in self._feeds):
                 await self._judge_suspects()
                 continue
-            view = self._previous if self._is_returning else self._sources.choose(besides=failed)
+            view = self._previous_node if self._is_returning else self._sources.choose(besides=failed_address)
             self._is_returning = False
             if view is None:
                 with trio.move_on_after(redial_pause_s()):
                     await self._sources.wait_change()
                 continue
-            if view.address == failed:
+            if view.address == failed_address:
                 await trio.sleep(redial_pause_s())
-            served = self._served
+            advancing_before = self._advancing_responses
             if await self._sources.use(view, self):
-                self._note_loss(view.address)
-                if any(feed.expected and feed.lost_nodes for feed in self._feeds):
+                self._note_node_lost(view.address)
+                if any(feed.pending_catch_ups and feed.lost_nodes for feed in self._feeds):
                     # A catch-up of the same range may have taken down another node at the same moment.
                     await trio.sleep(redial_pause_s())
             self.move_delay_s = (
-                0.0 if self._served > served else min(2 * self.move_delay_s + 1, MOVE_DELAY_MAX_S)
+                0.0
+                if self._advancing_responses > advancing_before
+                else min(2 * self.move_delay_s + 1, MOVE_DELAY_MAX_S)
             )
-            failed = "" if self._sources.has_better_node(view.address) else view.address
+            failed_address = "" if self._sources.has_better_node(view.address) else view.address
             self.resumptions += 1
-            self._moved = set()
+            self._moved_feeds = set()
             if not self._is_returning:
-                self._previous, self._moved = view, {feed for feed in self._feeds if feed.is_confirmed}
+                self._previous_node = view
+                self._moved_feeds = {feed for feed in self._feeds if feed.is_confirmed}
 
     async def drive(self, stream: MessageStream, is_leaving: Callable[[], bool]) -> None:
-        self._begin()
+        self._reset_for_new_stream()
         failure: Status | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._send, stream)
@@ -303,19 +312,19 @@ class Upstream:
         if failure is not None:
             raise failure
 
-    def _begin(self) -> None:
-        self._by_id.clear()
+    def _reset_for_new_stream(self) -> None:
+        self._by_watch_id.clear()
         self._to_cancel.clear()
         self._to_create = OrderedDict.fromkeys([feed for feed in self._feeds if not feed.lost_nodes])
         self._suspects = {feed: None for feed in self._feeds if feed.lost_nodes}
-        self._sent = self._answered
+        self._last_progress_sent = self._last_progress_answered
         if self._suspects:  # the response shows that the other feeds are served
-            self._asked += 1
+            self._last_progress_asked += 1
         for feed in self._feeds:
             feed.is_confirmed = feed.is_served = False
 
-    def _note_loss(self, address: str) -> None:
-        for feed, _ in list(self._by_id.values()):
+    def _note_node_lost(self, address: str) -> None:
+        for feed, _ in list(self._by_watch_id.values()):
             if not feed.is_served:
                 feed.lost_nodes.add(address)
 
@@ -358,23 +367,24 @@ class Upstream:
             return request
         if self._to_create:
             feed, _ = self._to_create.popitem(last=False)
-            return self._create(feed)
-        if self._asked > self._sent == self._answered:
-            self._sent = self._asked
+            return self._create_request(feed)
+        is_progress_in_flight = self._last_progress_sent != self._last_progress_answered
+        if self._last_progress_asked > self._last_progress_sent and not is_progress_in_flight:
+            self._last_progress_sent = self._last_progress_asked
             request = WatchRequest()
             request.progress_request.SetInParent()
             return request
         return None
 
-    def _create(self, feed: Feed) -> WatchRequest:
+    def _create_request(self, feed: Feed) -> WatchRequest:
         # Request progress too. Otherwise a feed without events would get no response, and would be a suspect
         # whenever its node dies. The progress request follows in the same message, so that the node needs
         # only one ReadIndex round for both.
-        self._asked += 1
+        self._last_progress_asked += 1
         # Never reuse a watch id: responses for the old one may still be in flight.
-        self._last_id += 1
-        feed.upstream_id = self._last_id
-        self._by_id[feed.upstream_id] = feed, Fragments(EventOptions(prev_kv=feed.prev_kv))
+        self._last_watch_id += 1
+        feed.upstream_id = self._last_watch_id
+        self._by_watch_id[feed.upstream_id] = feed, Fragments(EventOptions(prev_kv=feed.prev_kv))
         key, range_end = feed.key_range
         return WatchRequest(
             create_request=WatchCreateRequest(
@@ -387,8 +397,8 @@ class Upstream:
             )
         )
 
-    def _stop(self, feed: Feed) -> None:
-        if self._by_id.pop(feed.upstream_id, None) is not None:
+    def _cancel_watch(self, feed: Feed) -> None:
+        if self._by_watch_id.pop(feed.upstream_id, None) is not None:
             feed.is_confirmed = False
             self._to_cancel[feed.upstream_id] = None
             self._work.set()
@@ -400,7 +410,8 @@ class Upstream:
         was_fragment = False
         while True:
             for response in await stream.receive_all():
-                is_last_fragment, was_fragment = was_fragment and not response.fragment, response.fragment
+                is_last_fragment = was_fragment and not response.fragment
+                was_fragment = response.fragment
                 if not self._handle(response) or (is_last_fragment and is_leaving()):
                     return
                 if response.events:  # yield, so that the clients' senders and all other tasks can run
@@ -409,45 +420,53 @@ class Upstream:
     def _handle(self, response: WatchResponse) -> bool:
         """Process a node's response. Return False if the stream should be left for another node.
 
-        Events, and all else that concerns one watch, go to `_handle_for_feed`. A response without a watch id
-        is a refusal, or else the answer to a progress request. That answer covers only the watches that the
-        node had created by then, so only confirmed feeds advance; any other would skip events.
-
-        A feed is a *suspect* if the previous node died between receiving the feed's watch and serving it: the
-        feed's history may have overloaded that node. The answer to a progress request shows that the current
-        node has survived the feeds that it has so far, so the next suspect is sent now. Because suspects are
-        sent one at a time, a crash identifies the feed that caused it.
+        A response without a watch id is a refusal, or else the answer to a progress request.
         """
         if response.watch_id == INVALID_WATCH_ID:
             if response.canceled:
                 return self._handle_refusal(response.cancel_reason)
-            for feed, _ in self._by_id.values():
-                if feed.is_confirmed:
-                    feed.on_served()
-                    feed.on_progress(response.header.revision)
-            if all(feed.is_confirmed for feed in self._feeds):
-                self.move_delay_s = 0.0
-            self._answered = self._sent
-            if self._asked > self._sent:
-                self._work.set()
-            if self._suspects:
-                suspect = next(iter(self._suspects))
-                del self._suspects[suspect]
-                self._to_create[suspect] = None
-                self.ask_progress()
-            self._served += 1
-            self._on_progress(response.header.revision, self._answered)
+            self._handle_progress(response.header.revision)
             return True
-        entry = self._by_id.get(response.watch_id)
+        entry = self._by_watch_id.get(response.watch_id)
         if entry is not None:
+            feed, fragments = entry
             # The leader table may have learned of the compaction only after the feeds had moved. The previous
             # node may still have their history, so return to it.
-            has_moved_too_late = response.compact_revision and entry[0] in self._moved
-            if has_moved_too_late and self._previous and self._sources.is_merely_slow(self._previous):
+            has_moved_too_late = response.compact_revision and feed in self._moved_feeds
+            if (
+                has_moved_too_late
+                and self._previous_node
+                and self._sources.is_merely_slow(self._previous_node)
+            ):
                 self._is_returning = True
                 return False
-            self._handle_for_feed(*entry, response)
+            self._handle_for_feed(feed, fragments, response)
         return True
+
+    def _handle_progress(self, revision: int) -> None:
+        """Process the answer to a progress request. It covers only the watches that the node had created by
+        then, so only confirmed feeds advance; any other would skip events.
+
+        The answer also shows that the current node has survived the feeds that it has so far, so the next
+        suspect is sent now. Because suspects are sent one at a time, a crash identifies the feed that caused
+        it.
+        """
+        for feed, _ in self._by_watch_id.values():
+            if feed.is_confirmed:
+                feed.on_served()
+                feed.on_progress(revision)
+        if all(feed.is_confirmed for feed in self._feeds):
+            self.move_delay_s = 0.0
+        self._last_progress_answered = self._last_progress_sent
+        if self._last_progress_asked > self._last_progress_sent:
+            self._work.set()
+        if self._suspects:
+            suspect = next(iter(self._suspects))
+            del self._suspects[suspect]
+            self._to_create[suspect] = None
+            self.ask_progress()
+        self._advancing_responses += 1
+        self._on_progress(revision, self._last_progress_answered)
 
     def _handle_refusal(self, reason: str) -> bool:
         """Fail the feed whose watch a node refused to create. Return False if another node might accept it.
@@ -458,20 +477,20 @@ class Upstream:
         if not is_permanent(refusal):
             return False
         # The node answers in the order of the requests.
-        refused = next(
-            ((number, feed) for number, (feed, _) in self._by_id.items() if not feed.is_confirmed), None
+        first_unconfirmed = next(
+            ((number, feed) for number, (feed, _) in self._by_watch_id.items() if not feed.is_confirmed), None
         )
-        if refused is None:
+        if first_unconfirmed is None:
             return False
-        watch_id, feed = refused
-        self._stop(feed)
+        watch_id, feed = first_unconfirmed
+        self._cancel_watch(feed)
         del self._to_cancel[watch_id]
         self._on_failed(feed, Status(refusal.code, reason))
         return True
 
     def _handle_for_feed(self, feed: Feed, fragments: Fragments, response: WatchResponse) -> None:
         if response.canceled:
-            self._stop(feed)
+            self._cancel_watch(feed)
             del self._to_cancel[response.watch_id]
             if response.compact_revision:
                 self._on_compacted(feed, response.compact_revision)
@@ -484,7 +503,7 @@ class Upstream:
         elif response.events:
             try:
                 if (batch := fragments.add(response)) is not None:
-                    self._served += 1
+                    self._advancing_responses += 1
                     feed.deliver(batch)
                     feed.on_served()
                 else:

@@ -9,7 +9,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
 from proxyd.watch.events import EventBatch, Part
-from proxyd.watch.feed import ClientWatch, Feed, Kept
+from proxyd.watch.feed import CacheSize, ClientWatch, Feed
 from proxyd.watch.upstream import LOST_TEXT, MOVE_DELAY_MAX_S
 from raftd.shared.errors import NO_ANSWER
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S
@@ -427,7 +427,7 @@ def put(revision: int) -> Event:
 
 def test_a_node_that_repeats_itself_changes_nothing() -> None:
     """Neither for the existing watchers, nor in the cache for later ones."""
-    feed = Feed((b"a", b""), 1, Kept(), prev_kv=False)
+    feed = Feed((b"a", b""), 1, CacheSize(), prev_kv=False)
     early, late = Shown(), Shown()
     feed.join(ClientWatch(early, 0, feed.key_range, 1))
     feed.deliver(EventBatch([Part(WatchResponse(events=[put(1), put(2)]))]))
@@ -440,7 +440,7 @@ def test_a_node_that_repeats_itself_changes_nothing() -> None:
 
 def test_a_paused_watch_remembers_how_far_its_feed_had_come() -> None:
     """A compaction of revisions without events in its range must not cancel it."""
-    feed = Feed((b"a", b""), 1, Kept(), prev_kv=False)
+    feed = Feed((b"a", b""), 1, CacheSize(), prev_kv=False)
     sink = Shown()
     watch = ClientWatch(sink, 0, feed.key_range, 1)
     feed.join(watch)
