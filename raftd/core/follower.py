@@ -165,10 +165,10 @@ class Follower:
             # Backpressure: do not reply. Any reply would make the leader resend at once.
             self._replica.ignore("too much waits to be applied")
             return
-        cut = log.merge(entries)
-        if cut is not None:
-            self._replica.on_entries_truncated(cut)
-            self._verified_index = min(self._verified_index, cut - 1)
+        truncated_from = log.merge(entries)
+        if truncated_from is not None:
+            self._replica.on_entries_truncated(truncated_from)
+            self._verified_index = min(self._verified_index, truncated_from - 1)
         if self._replica.on_entries_appended(entries):
             self._slot_ticks = self._ticks_until_slot()
         match_index = prev_log_index + len(entries)
@@ -224,8 +224,10 @@ class Follower:
             ):
                 # If the entry could follow this node's committed entries, this node has lost it. Otherwise
                 # the other members lack some of the entries that are committed here.
-                follows = index > log.commit_index and term >= (log.term_at(log.commit_index) or 0)
-                replica.ignore(LOST_ENTRIES if follows else OTHER_HISTORY)
+                could_follow_committed = index > log.commit_index and term >= (
+                    log.term_at(log.commit_index) or 0
+                )
+                replica.ignore(LOST_ENTRIES if could_follow_committed else OTHER_HISTORY)
 
     def _commit_to(self, index: int) -> None:
         if index > self._replica.log.commit_index:
@@ -288,6 +290,6 @@ class Follower:
 
 def _contradicts(message: AppendEntries, log: Log) -> bool:
     """True if the append conflicts with the committed entries. No correct leader sends such an append."""
-    shared = min(log.commit_index - message.prev_log_index, len(message.entries))
-    term = message.entries[shared - 1].term if shared else message.prev_log_term
-    return log.rules_out(message.prev_log_index + shared, term)
+    committed_count = min(log.commit_index - message.prev_log_index, len(message.entries))
+    term = message.entries[committed_count - 1].term if committed_count else message.prev_log_term
+    return log.rules_out(message.prev_log_index + committed_count, term)

@@ -57,19 +57,19 @@ class Leader:
 
     role: Final = Role.LEADER
     __slots__ = (
-        "_check_tick",
-        "_first_index",
-        "_full_round",
-        "_heartbeat_tick",
         "_is_in_burst",
+        "_last_full_round",
+        "_last_proposal_tick",
         "_last_request_tick",
-        "_proposed_tick",
+        "_next_check_tick",
+        "_next_heartbeat_tick",
+        "_noop_index",
         "_read_quorum",
+        "_read_rounds",
         "_replica",
-        "_rounds",
         "_send_delay",
         "_term",
-        "_voters",
+        "_voter_progress",
         "due_tick",
         "is_awaiting_own_disk",
         "progress",
@@ -80,31 +80,31 @@ class Leader:
         config = replica.config
         self._replica = replica
         self._term = replica.term
-        self._rounds = ReadRounds(config.max_pending_reads, config.max_read_rounds)
+        self._read_rounds = ReadRounds(config.max_pending_reads, config.max_read_rounds)
         self.transfer: _Transfer | None = None
         self.progress: dict[int, Progress] = {}
         """The progress of all other members, by ascending id."""
-        self._voters: list[Progress] = []
+        self._voter_progress: list[Progress] = []
         """The progress of the other voters."""
-        self._full_round = 0
+        self._last_full_round = 0
         """The last round that went to all followers."""
         self._read_quorum: list[int] = []
-        """The voters that were first to confirm `_full_round`. Until the next heartbeat, read rounds go only
-        to them."""
+        """The voters that were first to confirm `_last_full_round`. Until the next heartbeat, read rounds go
+        only to them."""
         self._update_members()
-        self.is_awaiting_own_disk = not self._voters
+        self.is_awaiting_own_disk = not self._voter_progress
         """True if other nodes have acknowledged uncommitted entries, so this node's own write may complete
         the majority."""
         # §8 and thesis §6.4: a no-op, so that entries of earlier terms commit and the commit index is known.
-        self._first_index = replica.log.append_new(self._term, EntryKind.NOOP, b"").index
-        self._heartbeat_tick = 0
+        self._noop_index = replica.log.append_new(self._term, EntryKind.NOOP, b"").index
+        self._next_heartbeat_tick = 0
         self._send_delay = SendDelay(config.batch_ticks)
-        self._proposed_tick = 0
+        self._last_proposal_tick = 0
         self._last_request_tick = replica.now
         """The tick of the last proposal or read."""
         self._is_in_burst = False
         """True if the last two entries came in quick succession, so another is expected soon."""
-        self._check_tick = 0
+        self._next_check_tick = 0
         """The tick at which the timers must be checked again. The heartbeat cannot serve for that, because
         read rounds can postpone it indefinitely."""
         self.due_tick = 0
@@ -122,7 +122,7 @@ class Leader:
             or Progress(next_index, config.max_inflight_appends, config.max_inflight_bytes, replica.now)
             for peer in replica.peers
         }
-        self._voters = [self.progress[peer] for peer in replica.peers if peer in replica.voters]
+        self._voter_progress = [self.progress[peer] for peer in replica.peers if peer in replica.voters]
         self._read_quorum = []
         if self.transfer is not None and self.transfer.to not in replica.voters:
             self.transfer = None
@@ -148,7 +148,9 @@ class Leader:
         if self.transfer is not None:
             return NotLeader(None, self._term)
         log, config = self._replica.log, self._replica.config
-        if log.last_index - log.applied_index >= config.max_unapplied_entries or (
+        has_too_many_entries = log.last_index - log.applied_index >= config.max_unapplied_entries
+        # An entry of any size is accepted if no others are waiting.
+        if has_too_many_entries or (
             log.waiting_bytes and log.waiting_bytes + payload_bytes > config.max_uncommitted_bytes
         ):
             return Overloaded(log.waiting_bytes)
@@ -160,8 +162,8 @@ class Leader:
         assert self._term == self._replica.term, f"leader of {self._term} in term {self._replica.term}"
         now = self._replica.now
         # Delaying messages pays only if more entries arrive during the delay. In a burst, at least two do.
-        self._is_in_burst = 2 * (now - self._proposed_tick) <= self._replica.config.batch_ticks
-        self._proposed_tick = self._last_request_tick = now
+        self._is_in_burst = 2 * (now - self._last_proposal_tick) <= self._replica.config.batch_ticks
+        self._last_proposal_tick = self._last_request_tick = now
         entry = self._replica.log.append_new(self._term, kind, payload)
         return Proposed(entry.index, entry.term)
 
@@ -172,26 +174,26 @@ class Leader:
         and commit notifications."""
         now, last_index = self._replica.now, self._replica.log.last_index
         self._send_delay.begin(last_index, now, self._is_in_burst)
-        held_until = []
+        delayed_until_ticks = []
         for peer, progress in self.progress.items():
             while progress.may_send(last_index):
                 if self._may_delay(peer, progress):
-                    held_until.append(self._send_delay.due_tick)
+                    delayed_until_ticks.append(self._send_delay.due_tick)
                     break
                 self._append_to(peer, progress)
         if self.transfer is not None:
             self._hand_over(self.transfer)
-        if self._rounds.waiting and self._rounds.can_begin() and self._has_committed_in_term():
+        if self._read_rounds.waiting and self._read_rounds.can_begin() and self._has_committed_in_term():
             self._begin_read_round()
         for peer, progress in self.progress.items():
             if self._needs_commit_notice(progress):
                 notice_tick = self._commit_notice_tick(progress)
                 if now >= notice_tick:
-                    self._send_heartbeat(peer, progress, 0)
+                    self._send_heartbeat(peer, progress, round_number=0)
                 else:
-                    held_until.append(notice_tick)
+                    delayed_until_ticks.append(notice_tick)
         # Heartbeats are frequent enough for all other checks; only delayed messages need their own deadline.
-        self.due_tick = min([self._heartbeat_tick, *held_until])
+        self.due_tick = min([self._next_heartbeat_tick, *delayed_until_ticks])
 
     def _may_delay(self, peer: int, progress: Progress) -> bool:
         """True if the quorum does not need this follower, and it has no clients waiting for entries."""
@@ -288,7 +290,7 @@ class Leader:
                 has_all = match_index <= log.commit_index and progress.has_been_sent(log.last_index)
                 return has_all and not lacks_notice and self.transfer is None
             case HeartbeatReply(term=self._term):
-                return not self._rounds.is_running and message.is_awaited == progress.is_awaited
+                return not self._read_rounds.is_running and message.is_awaited == progress.is_awaited
             case _:
                 return False
 
@@ -301,7 +303,7 @@ class Leader:
         others."""
         self.send_delayed()
         if self._read_quorum:
-            self._heartbeat_tick = 0
+            self._next_heartbeat_tick = 0
 
     def on_stream_restored(self, peer: int) -> None:
         """Probe the follower at once, since messages on the old stream may be lost. The follower may have
@@ -332,24 +334,25 @@ class Leader:
         """Commit up to the highest index that a majority has. The leader counts itself only up to its durable
         index."""
         log = self._replica.log
-        acknowledged = [progress.match_index for progress in self._voters]
-        index = reached_by_majority([*acknowledged, log.durable_index])
+        match_indexes = [progress.match_index for progress in self._voter_progress]
+        index = reached_by_majority([*match_indexes, log.durable_index])
         # §5.4.2: "only log entries from the leader's current term are committed by counting replicas".
-        if index > log.commit_index and index >= self._first_index:
+        if index > log.commit_index and index >= self._noop_index:
             log.commit_to(index)
             # The rest only tells `SendDelay` which followers have the entry, and how many the quorum needed.
-            needed = majority(len(acknowledged) + 1) - (log.durable_index >= index)
+            own_copies = 1 if log.durable_index >= index else 0
+            followers_needed = majority(len(match_indexes) + 1) - own_copies
             voters = self._replica.voters
             holders = [
                 peer
                 for peer, progress in self.progress.items()
                 if progress.match_index >= index and peer in voters
             ]
-            self._send_delay.on_committed(index, holders, needed)
-        self.is_awaiting_own_disk = not acknowledged or max(acknowledged) > log.commit_index
+            self._send_delay.on_committed(index, holders, followers_needed)
+        self.is_awaiting_own_disk = not match_indexes or max(match_indexes) > log.commit_index
 
     def _has_committed_in_term(self) -> bool:
-        return self._replica.log.commit_index >= self._first_index
+        return self._replica.log.commit_index >= self._noop_index
 
     # Heartbeats and reads (thesis §6.4).
 
@@ -359,34 +362,34 @@ class Leader:
         if not self._read_quorum:
             self._broadcast_heartbeat()
             return
-        number = self._rounds.begin(self._replica.log.commit_index)
+        round_number = self._read_rounds.begin(self._replica.log.commit_index)
         for peer in self._read_quorum:
-            self._send_heartbeat(peer, self.progress[peer], number)
+            self._send_heartbeat(peer, self.progress[peer], round_number)
 
     def _broadcast_heartbeat(self) -> None:
         commit_index = self._replica.log.commit_index if self._has_committed_in_term() else None
-        number = self._full_round = self._rounds.begin(commit_index)
+        round_number = self._last_full_round = self._read_rounds.begin(commit_index)
         self._read_quorum = []
         now, config = self._replica.now, self._replica.config
         is_idle = now - self._last_request_tick >= config.election_timeout_ticks
-        self._heartbeat_tick = now + (config.idle_heartbeat_ticks if is_idle else config.heartbeat_ticks)
+        self._next_heartbeat_tick = now + (config.idle_heartbeat_ticks if is_idle else config.heartbeat_ticks)
         for peer, progress in self.progress.items():
-            self._send_heartbeat(peer, progress, number)
-        if not self._voters:
+            self._send_heartbeat(peer, progress, round_number)
+        if not self._voter_progress:
             self._confirm_reads()
 
-    def _send_heartbeat(self, peer: int, progress: Progress, number: int) -> None:
+    def _send_heartbeat(self, peer: int, progress: Progress, round_number: int) -> None:
         progress.commit_sent = min(self._replica.log.commit_index, progress.match_index)
-        self._replica.send(peer, Heartbeat(self._term, progress.commit_sent, number))
+        self._replica.send(peer, Heartbeat(self._term, progress.commit_sent, round_number))
 
     def _record_log_ends(self) -> bool:
         """Record the last committed entry that each member has on disk. Return True if any of them
         advanced."""
         replica, log = self._replica, self._replica.log
         has_advanced = False
-        reached = {peer: progress.match_index for peer, progress in self.progress.items()}
-        reached[replica.node_id] = log.durable_index
-        for node_id, index in reached.items():
+        log_ends = {peer: progress.match_index for peer, progress in self.progress.items()}
+        log_ends[replica.node_id] = log.durable_index
+        for node_id, index in log_ends.items():
             index = min(index, log.commit_index)
             if term := log.term_at(index):
                 has_advanced |= replica.known_logs.note(node_id, index, term)
@@ -400,7 +403,7 @@ class Leader:
 
     def on_heartbeat_reply(self, sender: int, message: HeartbeatReply) -> None:
         """A heartbeat reply proves contact and confirms a round. It says nothing about the follower's log."""
-        if message.round > self._rounds.last_round:
+        if message.round > self._read_rounds.last_round:
             self._replica.ignore("answer to a round that never was")
             return
         progress = self.progress[sender]
@@ -411,15 +414,21 @@ class Leader:
             self._confirm_reads()
 
     def _confirm_reads(self) -> None:
-        if not self._rounds.is_running:
+        if not self._read_rounds.is_running:
             return
-        confirmed = [progress.confirmed_round for progress in self._voters]
-        confirmed.append(self._rounds.last_round)
-        number = reached_by_majority(confirmed)
-        if number >= self._full_round and not self._read_quorum and self._replica.config.batch_ticks:
+        confirmed_rounds = [progress.confirmed_round for progress in self._voter_progress]
+        confirmed_rounds.append(self._read_rounds.last_round)
+        round_number = reached_by_majority(confirmed_rounds)
+        if (
+            round_number >= self._last_full_round
+            and not self._read_quorum
+            and self._replica.config.batch_ticks
+        ):
             voters = [peer for peer in self.progress if peer in self._replica.voters]
-            self._read_quorum = [peer for peer in voters if self.progress[peer].confirmed_round >= number]
-        for request, index in self._rounds.confirm(number):
+            self._read_quorum = [
+                peer for peer in voters if self.progress[peer].confirmed_round >= round_number
+            ]
+        for request, index in self._read_rounds.confirm(round_number):
             if request.follower is None:
                 self._replica.finish_read(request.token, index)
             else:
@@ -429,7 +438,7 @@ class Leader:
     def read_index(self, token: int) -> None:
         self._last_request_tick = self._replica.now
         request = ReadRequest(None, token, self._replica.now)
-        if not self._rounds.add(request):
+        if not self._read_rounds.add(request):
             self._fail_read(request)
 
     def on_read_index(self, sender: int, message: ReadIndex) -> None:
@@ -444,7 +453,7 @@ class Leader:
             self._replica.send(sender, ReadIndexReply(self._term, message.nonce, index, refused=False))
             return
         request = ReadRequest(sender, message.nonce, self._replica.now)
-        if not self._rounds.add(request):
+        if not self._read_rounds.add(request):
             self._fail_read(request)
 
     def _fail_read(self, request: ReadRequest) -> None:
@@ -456,7 +465,7 @@ class Leader:
 
     def abandon_reads(self) -> None:
         """Fail all pending reads, because this node is no longer the leader. Clients must retry elsewhere."""
-        for request in self._rounds.abandon():
+        for request in self._read_rounds.abandon():
             self._fail_read(request)
 
     # Leadership transfer (thesis §3.10).
@@ -491,11 +500,11 @@ class Leader:
 
     @property
     def is_tick_due(self) -> bool:
-        return self._replica.now >= min(self.due_tick, self._check_tick)
+        return self._replica.now >= min(self.due_tick, self._next_check_tick)
 
     def tick(self) -> str | None:
         """Return the reason why this node must step down now, or None."""
-        self._check_tick = self._replica.now + self._replica.config.heartbeat_ticks
+        self._next_check_tick = self._replica.now + self._replica.config.heartbeat_ticks
         if not self.has_quorum_contact():
             return "no contact with a majority"
         if self._is_overtaken():
@@ -504,9 +513,9 @@ class Leader:
             self.transfer = None
         self._probe_stalled()
         oldest_tick = self._replica.now - self._replica.config.election_timeout_ticks
-        for request in self._rounds.expire(oldest_tick):
+        for request in self._read_rounds.expire(oldest_tick):
             self._fail_read(request)
-        if self._replica.now >= self._heartbeat_tick:
+        if self._replica.now >= self._next_heartbeat_tick:
             self._broadcast_heartbeat()
             if self._record_log_ends():
                 self._send_log_ends(self.progress)
@@ -514,7 +523,7 @@ class Leader:
 
     def has_quorum_contact(self) -> bool:
         """CheckQuorum (thesis §6.2): True if a majority has answered within an election timeout."""
-        contacts = [progress.last_contact for progress in self._voters]
+        contacts = [progress.last_contact for progress in self._voter_progress]
         contacts.append(self._replica.now)
         return self._replica.now - reached_by_majority(contacts) < self._replica.config.election_timeout_ticks
 
@@ -527,8 +536,10 @@ class Leader:
         replica = self._replica
         if replica.sync_age_ticks() < replica.hung_sync_ticks():
             return False
-        ahead = sum(progress.match_index > replica.log.durable_index for progress in self._voters)
-        return ahead >= majority(len(replica.voters))
+        voters_ahead = sum(
+            progress.match_index > replica.log.durable_index for progress in self._voter_progress
+        )
+        return voters_ahead >= majority(len(replica.voters))
 
     def _commit_notice_tick(self, progress: Progress) -> int:
         """Return the tick at which a commit is announced in a message of its own. Until then the next append
@@ -536,7 +547,7 @@ class Leader:
         held up."""
         if progress.is_awaited or not self._is_in_burst:
             return 0
-        return self._proposed_tick + self._replica.config.batch_ticks
+        return self._last_proposal_tick + self._replica.config.batch_ticks
 
     def _needs_commit_notice(self, progress: Progress) -> bool:
         """True if the follower has entries that it does not yet know to be committed."""

@@ -16,7 +16,7 @@ def entry_bytes(entry: Entry) -> int:
     return len(entry.payload) + ENTRY_OVERHEAD_BYTES
 
 
-def _term(entry: Entry) -> int:
+def _term_of(entry: Entry) -> int:
     return entry.term
 
 
@@ -82,8 +82,10 @@ class Log:
         decrease along a log, so the check works even if only the last committed entry is in memory."""
         if index > self.commit_index:
             return False
-        known = self.term_at(index)
-        return term != known if known is not None else term > (self.term_at(self.commit_index) or 0)
+        own_term = self.term_at(index)
+        if own_term is not None:
+            return term != own_term
+        return term > (self.term_at(self.commit_index) or 0)
 
     def is_up_to_date(self, last_log_index: int, last_log_term: int) -> bool:
         """§5.4.1: True if a log with this last entry is at least as up-to-date as this log."""
@@ -144,17 +146,17 @@ class Log:
         while self.term_at(entries[position].index) == entries[position].term:
             position += 1
         first_new = entries[position].index
-        cut = first_new if first_new <= self.last_index else None
-        if cut is not None:
-            self._truncate_from(cut)
+        truncated_from = first_new if first_new <= self.last_index else None
+        if truncated_from is not None:
+            self._truncate_from(truncated_from)
         self.append(entries[position:])
-        return cut
+        return truncated_from
 
     def _truncate_from(self, index: int) -> None:
         assert index > self.commit_index, f"cutting {index}, but {self.commit_index} is committed"
-        keep = index - self.base_index - 1
-        size = sum(map(entry_bytes, self._entries[keep:]))
-        del self._entries[keep:]
+        kept_count = index - self.base_index - 1
+        size = sum(map(entry_bytes, self._entries[kept_count:]))
+        del self._entries[kept_count:]
         self._window_bytes -= size
         self.waiting_bytes -= size
         self.last_index = index - 1
@@ -168,12 +170,12 @@ class Log:
         """Return the first uncommitted index with the same term as the entry at `index` (for the backtracking
         of §5.3)."""
         term = self._entries[index - self.base_index - 1].term
-        first = self.base_index + 1 + bisect_left(self._entries, term, key=_term)
+        first = self.base_index + 1 + bisect_left(self._entries, term, key=_term_of)
         return max(first, self.commit_index + 1)
 
     def last_index_of_term(self, term: int) -> int | None:
         """Return the index of the last entry of this term in memory, if any."""
-        index = self.base_index + bisect_right(self._entries, term, key=_term)
+        index = self.base_index + bisect_right(self._entries, term, key=_term_of)
         return index if self.term_at(index) == term else None
 
     def commit_to(self, index: int) -> None:
@@ -229,10 +231,10 @@ class Log:
         """
         if self._window_bytes <= max_bytes:
             return
-        limit = min(self.applied_index, self.durable_index) - self.base_index
-        target = max_bytes * 3 // 4
+        evictable_count = min(self.applied_index, self.durable_index) - self.base_index
+        target_bytes = max_bytes * 3 // 4
         count = 0
-        while count < limit and self._window_bytes > target:
+        while count < evictable_count and self._window_bytes > target_bytes:
             self._window_bytes -= entry_bytes(self._entries[count])
             count += 1
         if count:

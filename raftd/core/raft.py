@@ -9,6 +9,7 @@ of a split have changed their membership, nodes on both sides may stop.
 
 from collections.abc import Sequence
 from random import Random
+from typing import Final
 
 from raftd.core.candidate import Candidate, PreCandidate
 from raftd.core.config import RaftConfig
@@ -42,6 +43,9 @@ from raftd.core.replica import LOST_ENTRIES, OTHER_HISTORY, SECOND_LEADER, Repli
 from raftd.core.stale_messages import refusal_of
 from raftd.core.status import RaftStatus, status_of
 
+_DOUBLINGS_MAX: Final = 16
+"""How often the wait after a lost election is doubled at most."""
+
 
 class Raft:
     """One node's Raft state machine.
@@ -72,27 +76,28 @@ class Raft:
             # A snapshot may be from a term that this node has not seen.
             self._replica.set_term_and_vote(base_term, None)
         assert log.last_term <= self.term, f"log of term {log.last_term} in term {self.term}"
-        self._forwarded = ForwardedReads(
+        self._forwarded_reads = ForwardedReads(
             config.max_pending_reads, config.max_read_rounds, first_nonce=random.getrandbits(62)
         )
         self._lost_elections = 0
         """Consecutive elections lost since a leader was last known. Each doubles the wait before the next."""
-        self._pre_votes = 0
+        self._pre_votes_begun = 0
         """The PreVotes that this node has begun since it last followed a leader or stood for election."""
-        wait = self._replica.election_timeout() if self._replica.peers else 1
-        role = Follower(self._replica, None, wait, self._forwarded)
+        election_deadline = self._replica.election_timeout() if self._replica.peers else 1
+        role = Follower(self._replica, None, election_deadline, self._forwarded_reads)
         self._role: Follower | PreCandidate | Candidate | Leader = role
         self._soft_state = SoftState(self.role, self.term, None)
         self._is_flushed = False
         """True if the role has produced its output for all input so far."""
-        self._admitted: set[int] = set()
+        self._admitted_peers: set[int] = set()
+        """The members that `admit` has announced."""
         self._known_leader = (0, 0)
         """The last term with a known leader, and that leader. It is kept here so that it survives a change of
         role."""
         self._is_on_losing_side = False
         """True if a term had two leaders, and this node was on the losing side: the one without a quorum, or
         with the older membership."""
-        self._announced_change = 0
+        self._peers_change_index = 0
         """The index of the latest membership change that a peer has applied."""
         self._is_sick = False
         self._has_skipped_election = False
@@ -120,7 +125,7 @@ class Raft:
         """A quick check: if this is False, then `has_lost_entries`, `has_other_history` and `has_split_off`
         are all False, and `contradictions` is empty."""
         ignored = self._replica.ignored
-        has_evidence = LOST_ENTRIES in ignored or OTHER_HISTORY in ignored or self._announced_change > 0
+        has_evidence = LOST_ENTRIES in ignored or OTHER_HISTORY in ignored or self._peers_change_index > 0
         return has_evidence or bool(self._replica.contradictions)
 
     @property
@@ -140,12 +145,14 @@ class Raft:
         side of a term with two leaders, or it lacks a membership change that a peer has applied. A missing
         change proves a split only if this node cannot merely be behind: it has committed another entry at
         that index, or it is the only voter."""
-        if self._is_on_losing_side or not self._lacks_announced_change():
-            return self._is_on_losing_side
-        return self.commit_index >= self._announced_change or self.voters == (self.node_id,)
+        if self._is_on_losing_side:
+            return True
+        if not self._lacks_peers_change():
+            return False
+        return self.commit_index >= self._peers_change_index or self.voters == (self.node_id,)
 
-    def _lacks_announced_change(self) -> bool:
-        return self._announced_change > self._replica.members.changed_at
+    def _lacks_peers_change(self) -> bool:
+        return self._peers_change_index > self._replica.members.changed_at
 
     @property
     def contradictions(self) -> Sequence[str]:
@@ -249,11 +256,11 @@ class Raft:
     def admit(self, node_id: int) -> None:
         """Accept messages from a member that this node's log does not contain yet, because its log is
         behind."""
-        self._admitted.add(node_id)
+        self._admitted_peers.add(node_id)
 
     def on_peer_ahead(self, index: int) -> None:
         """Report that a peer has applied a membership change at `index`, later than any applied here."""
-        self._announced_change = max(self._announced_change, index)
+        self._peers_change_index = max(self._peers_change_index, index)
 
     def read_index(self, token: int) -> None:
         """Request an index at which a read is linearizable. Each call is answered once, in `Ready.reads`."""
@@ -333,11 +340,15 @@ class Raft:
     def quiet_peers(self) -> list[int]:
         """Return the leader, or on the leader the followers, that have been silent for a third of an
         election timeout."""
-        latest = self._replica.now - self._replica.config.election_timeout_ticks // 3
+        quiet_since = self._replica.now - self._replica.config.election_timeout_ticks // 3
         match self._role:
             case Leader() as leader:
-                return [peer for peer, progress in leader.progress.items() if progress.last_contact <= latest]
-            case Follower() as follower if follower.leader is not None and follower.last_contact <= latest:
+                return [
+                    peer for peer, progress in leader.progress.items() if progress.last_contact <= quiet_since
+                ]
+            case Follower() as follower if (
+                follower.leader is not None and follower.last_contact <= quiet_since
+            ):
                 return [] if follower.is_leader_stream_broken else [follower.leader]
             case _:
                 return []
@@ -415,13 +426,13 @@ class Raft:
     def ticks_until_due(self) -> int:
         """Return how many ticks the node may sleep if nothing arrives, at least 1. Take every Ready first."""
         match self._role:
-            case Leader(due_tick=due):
+            case Leader(due_tick=due_tick):
                 pass
             case Follower() as follower:
-                due = follower.next_due_tick()
+                due_tick = follower.next_due_tick()
             case PreCandidate() | Candidate() as campaign:
-                due = campaign.deadline
-        return max(1, due - self._replica.now)
+                due_tick = campaign.deadline
+        return max(1, due_tick - self._replica.now)
 
     def _seek_election_when_due(self, role: Follower | PreCandidate | Candidate) -> None:
         if self._replica.now < role.deadline:
@@ -458,16 +469,21 @@ class Raft:
             deadline = replica.now + (wait_ticks or replica.election_timeout())
         else:
             deadline = role.deadline
-        self._role = Follower(replica, leader, deadline, self._forwarded)
+        self._role = Follower(replica, leader, deadline, self._forwarded_reads)
 
     def _become_pre_candidate(self) -> None:
         assert not isinstance(self._role, Leader), f"leader of term {self._replica.term} seeks election"
         self._leave_role()
+        # Late votes may still win this term's election, so the new role keeps it.
         role = self._role
-        election = role.election if isinstance(role, PreCandidate) else None
-        candidate = PreCandidate(self._replica, role if isinstance(role, Candidate) else election)
+        election: Candidate | None = None
+        if isinstance(role, Candidate):
+            election = role
+        elif isinstance(role, PreCandidate):
+            election = role.election
+        candidate = PreCandidate(self._replica, election)
         self._role = candidate
-        self._pre_votes += 1
+        self._pre_votes_begun += 1
         if candidate.has_won():
             self._become_candidate(leadership_transfer=False)
         else:
@@ -478,7 +494,7 @@ class Raft:
         assert not isinstance(self._role, Leader), f"leader of term {replica.term} seeks votes"
         self._leave_role()
         replica.set_term_and_vote(replica.term + 1, replica.node_id)
-        self._pre_votes = 0
+        self._pre_votes_begun = 0
         candidate = self._role = Candidate(replica)
         if candidate.has_won():
             self._become_leader(candidate)
@@ -489,7 +505,8 @@ class Raft:
         replica = self._replica
         assert election.has_won(), f"term {replica.term} is not won"
         assert replica.hard_state.voted_for == replica.node_id, f"won without its vote: {replica.hard_state}"
-        self._lost_elections, self._has_skipped_election = 0, False
+        self._lost_elections = 0
+        self._has_skipped_election = False
         self._known_leader = replica.term, replica.node_id
         self._role = Leader(replica)
 
@@ -523,7 +540,7 @@ class Raft:
         # A node whose removal is uncommitted may have been elected by others, and will then truncate the
         # removal.
         is_removal_pending = node_id != replica.node_id and replica.members.may_be_member(node_id)
-        return is_removal_pending or node_id in self._admitted
+        return is_removal_pending or node_id in self._admitted_peers
 
     def _dispatch(self, sender: int, message: Message) -> None:
         match self._role, message:
@@ -590,7 +607,9 @@ class Raft:
         """Reply whether this node would grant the vote. The reply does not bind this node."""
         granted = self._would_vote(sender, message)
         match self._role:
-            case PreCandidate() as rival if granted and self._pre_votes == 1 and rival.is_equal(message):
+            case PreCandidate() as rival if (
+                granted and self._pre_votes_begun == 1 and rival.is_equal(message)
+            ):
                 # Of two equal pre-candidates, the one with the lower id yields. It does so only at its first
                 # attempt, because it may be the only one that reaches a majority.
                 if sender > self.node_id:
@@ -657,7 +676,8 @@ class Raft:
         """Return a random wait for a fast election, doubled with each election lost in a row."""
         config = self._replica.config
         shortest, longest = config.fast_election_ticks
-        wait = self._replica.random.randint(shortest, longest) << min(self._lost_elections, 16)
+        doublings = min(self._lost_elections, _DOUBLINGS_MAX)
+        wait = self._replica.random.randint(shortest, longest) << doublings
         self._lost_elections += 1
         return min(wait, config.election_timeout_ticks)
 
@@ -681,14 +701,16 @@ class Raft:
             # The two leaders' entries may differ under the same index and term, which no later leader would
             # notice. So the side that has lost its quorum, or has the older membership, must not join the
             # other side.
-            self._is_on_losing_side |= self._lacks_announced_change() or not self._has_live_leader()
+            self._is_on_losing_side |= self._lacks_peers_change() or not self._has_live_leader()
             return None
         self._known_leader = self._replica.term, sender
         if isinstance(self._role, (PreCandidate, Candidate)):
             # Another node has won this term, or still leads it (§5.2).
             self._become_follower(self._replica.term, sender)
         assert isinstance(self._role, Follower), f"{self.role} follows {sender}"
-        self._lost_elections, self._pre_votes, self._has_skipped_election = 0, 0, False
+        self._lost_elections = 0
+        self._pre_votes_begun = 0
+        self._has_skipped_election = False
         self._role.follow(sender)
         return self._role
 

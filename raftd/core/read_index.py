@@ -82,22 +82,22 @@ class ReadRounds:
     def expire(self, oldest_tick: int) -> list[ReadRequest]:
         """Remove and return the unconfirmed reads that arrived before `oldest_tick`; their callers have given
         up."""
-        late: list[ReadRequest] = []
+        expired: list[ReadRequest] = []
         while self._running and self._running[0].requests[-1].arrival_tick < oldest_tick:
-            late += self._running.popleft().requests
+            expired += self._running.popleft().requests
         first_fresh = bisect_left(self.waiting, oldest_tick, key=lambda request: request.arrival_tick)
-        late += self.waiting[:first_fresh]
+        expired += self.waiting[:first_fresh]
         del self.waiting[:first_fresh]
-        self._pending -= len(late)
-        return late
+        self._pending -= len(expired)
+        return expired
 
     def abandon(self) -> list[ReadRequest]:
         """Remove and return all pending reads."""
-        lost = [request for read_round in self._running for request in read_round.requests] + self.waiting
+        requests = [request for read_round in self._running for request in read_round.requests] + self.waiting
         self._running.clear()
         self.waiting = []
         self._pending = 0
-        return lost
+        return requests
 
 
 @dataclass(slots=True)
@@ -154,56 +154,58 @@ class ForwardedReads:
         flight."""
         if not self._waiting or len(self._in_flight) >= self._max_rounds:
             return None
-        pending = _ForwardedRound(self._waiting, [], now + retry_ticks, now + expiry_ticks)
+        read_round = _ForwardedRound(self._waiting, [], now + retry_ticks, now + expiry_ticks)
         self._waiting = []
-        self._in_flight.append(pending)
-        return ReadIndex(term, self._assign_nonce(pending))
+        self._in_flight.append(read_round)
+        return ReadIndex(term, self._assign_nonce(read_round))
 
     def take_round(self, nonce: int) -> list[int]:
         """Complete the request with this nonce and return its tokens; empty if it is no longer in flight."""
-        pending = self._by_nonce.get(nonce)
-        if pending is None:
+        read_round = self._by_nonce.get(nonce)
+        if read_round is None:
             return []
-        for used_nonce in pending.nonces:
+        for used_nonce in read_round.nonces:
             del self._by_nonce[used_nonce]
-        self._in_flight.remove(pending)
-        self._pending -= len(pending.tokens)
-        return pending.tokens
+        self._in_flight.remove(read_round)
+        self._pending -= len(read_round.tokens)
+        return read_round.tokens
 
     def next_due_tick(self) -> int | None:
         return (
-            min([min(pending.retry_tick, pending.expiry_tick) for pending in self._in_flight])
+            min([min(read_round.retry_tick, read_round.expiry_tick) for read_round in self._in_flight])
             if self._in_flight
             else None
         )
 
     def expire(self, now: int) -> list[int]:
         """Remove the requests that have timed out, and return their tokens."""
-        late = [pending.nonces[0] for pending in self._in_flight if pending.expiry_tick <= now]
-        return [token for nonce in late for token in self.take_round(nonce)]
+        expired_nonces = [
+            read_round.nonces[0] for read_round in self._in_flight if read_round.expiry_tick <= now
+        ]
+        return [token for nonce in expired_nonces for token in self.take_round(nonce)]
 
     def retry(self, term: int, now: int, retry_ticks: int) -> list[ReadIndex]:
         """Return the requests to resend, each with a new nonce. Earlier nonces stay valid: a reply may simply
         take longer than `retry_ticks`, and dropping it would starve the read forever."""
         retries = []
-        for pending in self._in_flight:
-            if pending.retry_tick <= now:
-                pending.retry_tick = now + retry_ticks
-                retries.append(ReadIndex(term, self._assign_nonce(pending)))
+        for read_round in self._in_flight:
+            if read_round.retry_tick <= now:
+                read_round.retry_tick = now + retry_ticks
+                retries.append(ReadIndex(term, self._assign_nonce(read_round)))
         return retries
 
     def abandon(self) -> list[int]:
         """Remove all pending reads and return their tokens."""
-        lost = [token for pending in self._in_flight for token in pending.tokens] + self._waiting
+        tokens = [token for read_round in self._in_flight for token in read_round.tokens] + self._waiting
         self._by_nonce.clear()
         self._in_flight.clear()
         self._waiting = []
         self._pending = 0
-        return lost
+        return tokens
 
-    def _assign_nonce(self, pending: _ForwardedRound) -> int:
+    def _assign_nonce(self, read_round: _ForwardedRound) -> int:
         nonce = self._next_nonce
         self._next_nonce += 1
-        self._by_nonce[nonce] = pending
-        pending.nonces.append(nonce)
+        self._by_nonce[nonce] = read_round
+        read_round.nonces.append(nonce)
         return nonce

@@ -116,11 +116,11 @@ class Replica:
 
     def on_entries_appended(self, entries: Sequence[Entry]) -> bool:
         """Adopt the membership changes among newly appended entries. Return True if there are any."""
-        changed = self.members.on_appended(entries)
-        if changed:
+        have_members_changed = self.members.on_appended(entries)
+        if have_members_changed:
             self.members.on_committed(self.log.commit_index)
             self._on_members_changed()
-        return changed
+        return have_members_changed
 
     def _on_members_changed(self) -> None:
         members = self.members.current
@@ -192,15 +192,15 @@ class Replica:
 
     def begin_write(self) -> tuple[HardState | None, list[Entry]]:
         """Return the contents of the next write, and record it as pending."""
-        changed = self.hard_state is not self.writing_hard_state
+        has_state_changed = self.hard_state is not self.writing_hard_state
         entries = self.log.take_unwritten()
-        if changed or entries:
+        if has_state_changed or entries:
             index, term = (entries[-1].index, entries[-1].term) if entries else (0, 0)
             self._writes.append(_Write(index, term, index, self.hard_state))
             if len(self._writes) == 1:
                 self._begin_sync()
         self.writing_hard_state = self.hard_state
-        return (self.hard_state if changed else None), entries
+        return (self.hard_state if has_state_changed else None), entries
 
     def on_entries_truncated(self, first_index: int) -> None:
         """Record that the entries from `first_index` on were replaced. No pending write counts for these

@@ -18,11 +18,11 @@ CONSTANT = {"config", "node_id", "random", "_read"}
 TOLD = {"ignored", "resignation", "_soft_state", "_is_flushed"}
 """Only told to others, or settled whenever a Ready has been taken."""
 READS = {
-    *("_forwarded", "forwarded", "_verified_index", "confirmed_round", "is_awaited"),
+    *("_forwarded_reads", "forwarded", "_verified_index", "confirmed_round", "is_awaited"),
     *("reads", "log_reads", "snapshot_from"),
 }
 """Left out if nobody reads. No log is trimmed."""
-TWICE = {"_replica", "_voters", "_send_delay", "_timeout_ticks"}
+TWICE = {"_replica", "_voter_progress", "_send_delay", "_timeout_ticks"}
 """Stands elsewhere too, or follows from the settings."""
 LEFT_OUT = CONSTANT | TOLD | TWICE
 
@@ -33,7 +33,7 @@ SYNC = {"_sync_started_tick"}
 """Without a meaning unless a write is in flight."""
 TICKS = {
     *("deadline", "last_contact", "last_progress_tick", "due_tick"),
-    *("_heartbeat_tick", "_proposed_tick", "_sync_started_tick"),
+    *("_next_heartbeat_tick", "_last_proposal_tick", "_sync_started_tick"),
     *("arrival_tick", "retry_tick", "expiry_tick"),
 }
 """Moments, which count by their distance from now."""
@@ -67,8 +67,8 @@ def image_of(core: Raft, oldest: int, *, has_reads: bool) -> object:
         return kind, tuple(
             min(max(getattr(value, name) - replica.now, -oldest), oldest)
             if name in TICKS
-            else min(value._pre_votes, 2)  # the core tells only its first attempt from the others
-            if name == "_pre_votes"
+            else min(value._pre_votes_begun, 2)  # the core tells only its first attempt from the others
+            if name == "_pre_votes_begun"
             else image(getattr(value, name))
             for name in _fields_of(value)
             if name not in left_out or kind is _Transfer  # a leader's time passes only with its rounds

@@ -220,7 +220,7 @@ class NodeStates:
             raise Broken(self.node_id, step, str(error)) from error
         role = self._node.core._role
         rounds = 1 if self._scope.is_later_leader(self._node.core) else self._scope.rounds
-        if isinstance(role, Leader) and role._rounds.last_round > rounds:
+        if isinstance(role, Leader) and role._read_rounds.last_round > rounds:
             return None
         sent = 0
         for envelope in self._sent:

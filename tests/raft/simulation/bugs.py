@@ -55,7 +55,7 @@ class _CountsOwnMemory(Leader):
     def advance_commit(self) -> None:
         matched = [progress.match_index for progress in self.progress.values()]
         index = reached_by_majority([*matched, self._replica.log.last_index])
-        if index > self._replica.log.commit_index and index >= self._first_index:
+        if index > self._replica.log.commit_index and index >= self._noop_index:
             self._replica.log.commit_to(index)
 
 
@@ -169,7 +169,7 @@ class _TakesAnyRound(Leader):
     __slots__ = ()
 
     def on_heartbeat_reply(self, sender: int, message: HeartbeatReply) -> None:
-        super().on_heartbeat_reply(sender, HeartbeatReply(message.term, self._rounds.last_round))
+        super().on_heartbeat_reply(sender, HeartbeatReply(message.term, self._read_rounds.last_round))
 
 
 class TakesALateAnswerForTheNewestRound(Bug):

@@ -61,7 +61,7 @@ class _CommitsByLearners(Leader):
         log, replica = self._replica.log, self._replica
         matched = [log.durable_index, *(progress.match_index for progress in self.progress.values())]
         index = sorted(matched, reverse=True)[majority(len(replica.voters)) - 1]
-        if index > log.commit_index and index >= self._first_index:
+        if index > log.commit_index and index >= self._noop_index:
             log.commit_to(index)
 
 
@@ -140,7 +140,7 @@ class IgnoresALeaderThatItWantedToRemove(Bug):
     focus: ClassVar[Mapping[str, Any]] = {**CHANGES, "faults": ("depose leader",)}
 
     def _may_be_member(self, unknown: int) -> bool:
-        return unknown in self._admitted
+        return unknown in self._admitted_peers
 
 
 MEMBER_BUGS: tuple[type[Bug], ...] = (
