@@ -67,7 +67,8 @@ RESTORED_KEY: Final = b"restored"
 _COMPACTION_KEYS: Final = (b"scheduledCompactRev", b"finishedCompactRev")
 _DATA_BUCKETS: Final = (b"key", b"lease", b"auth", b"authUsers", b"authRoles")
 _READ_BYTES: Final = 1 << 20
-_REVISION_BYTES: Final = 17
+_ETCD_REVISION_BYTES: Final = 17
+"""A revision in etcd's format: eight bytes, an underscore, and eight bytes of sub-revision."""
 _NO_SUB: Final = b"_" + bytes(8)
 _is_revision: Final = re.compile(rb".{8}_.{8}t?", re.DOTALL).fullmatch
 """Matches a key of etcd's bucket `key`: the revision, the sub-revision, and an optional tombstone mark."""
@@ -77,6 +78,7 @@ _METADATA_BYTES: Final = _METADATA.size
 _fields_of: Final = Struct(">QxQ?qqq").unpack_from
 """Decodes `_METADATA`, and splits its key into the revision, the sub-revision and the tombstone mark."""
 _HEADER: Final = Struct(">QQ16sB")
+"""A version's revision and sub-revision, its predecessor's revision key, and the kind of change."""
 _CREATION_HEADER: Final = NO_REVISION_KEY + bytes([CREATED])
 _FIRST_GRANT: Final = 1 << 63
 """Higher than any grant number that the log assigns."""
@@ -152,13 +154,13 @@ def bumped_digest(digest: bytes, bump_revision: int) -> bytes:
 
 def is_of_etcd(path: Path) -> bool:
     """True if the snapshot was written by etcd. Raises NotRestorable."""
-    with _opened(path) as file:
+    with _open_snapshot(path) as file:
         return b"consistent_index" in dict(file.rows(b"meta"))
 
 
 def needed_bytes(path: Path) -> int:
     """Return the disk space that restoring a snapshot takes. Raises NotRestorable."""
-    with _opened(path) as file:
+    with _open_snapshot(path) as file:
         compacted = _compacted_revision(dict(file.rows(b"meta")))
         return restore_bytes(file.rows(b"key"), compacted, sum(1 for _ in file.rows(b"lease")))
 
@@ -172,7 +174,7 @@ def restored_rows(
     etcd's `--bump-revision --mark-compacted`. The keys are sorted in temporary files in `scratch`. Raises
     NotRestorable, or DiskFull if there is no space for the temporary files.
     """
-    with _opened(path, scratch) as file, scratch_map(scratch) as links, ExitStack() as stack:
+    with _open_snapshot(path, scratch) as file, scratch_map(scratch) as links, ExitStack() as stack:
 
         def new_sort() -> ExternalSort:
             return ExternalSort(stack.enter_context(TemporaryFile(dir=scratch)))
@@ -181,7 +183,7 @@ def restored_rows(
 
 
 @contextmanager
-def _opened(path: Path, scratch: Path | None = None) -> Iterator[BoltFile]:
+def _open_snapshot(path: Path, scratch: Path | None = None) -> Iterator[BoltFile]:
     try:
         size_bytes = path.stat().st_size
         with BoltFile(path, size_bytes - size_bytes % PAGE_BYTES) as file:
@@ -195,31 +197,33 @@ def _opened(path: Path, scratch: Path | None = None) -> Iterator[BoltFile]:
 
 
 class _Restoration:
+    """One conversion of a snapshot; call `rows` once."""
+
     def __init__(
         self, file: BoltFile, bump_revision: int, links: ScratchMap, new_sort: Callable[[], ExternalSort]
     ) -> None:
         self._file = file
-        self._is_auto = bump_revision == BUMP_REVISION_AUTO
-        self._bump_revision = 0 if self._is_auto else bump_revision
+        self._is_bump_auto = bump_revision == BUMP_REVISION_AUTO
+        self._bump_revision = 0 if self._is_bump_auto else bump_revision
         self._meta: dict[bytes, bytes] = {}
         self._saved_revision = 1
         """The snapshot's own revision, without the bump."""
         self._state = State()
         self._links = _Links(links)
-        self._by_key = new_sort()
+        self._versions_by_key = new_sort()
         """For each version: its encoded key and its `_METADATA`."""
         self._headers = new_sort()
         """For each version: its revision key, and the header of its row in `revisions`. Versions whose header
         is `_CREATION_HEADER` are omitted."""
-        self._attached = new_sort()
+        self._lease_key_rows = new_sort()
         """The keys of `lease_keys`."""
 
     def rows(self, digest: bytes) -> Iterator[Rows]:
         self._meta = dict(self._file.rows(b"meta"))
-        leases = self._leases()
+        leases = self._lease_rows()
         self._sort_by_key()
         yield from self._key_rows(leases)
-        yield from _batches(zip(self._attached.sorted(), repeat(())), LEASE_KEYS)
+        yield from _batches(zip(self._lease_key_rows.sorted(), repeat(())), LEASE_KEYS)
         yield from _batches(((lease_key(lease), row) for lease, row in leases.items()), LEASES)
         yield from _batches(self._links.rows.items(), KEYS, HISTORY, LINKS)
         yield from self._version_rows()
@@ -233,65 +237,77 @@ class _Restoration:
             yield {STATE: {POLICY_KEY: policy.row()}}
         if ancestors := ancestors_in(self._meta.get(SNAPSHOT_KEY, b""), self._saved_revision):
             yield {STATE: {ANCESTORS_KEY: ancestors_row(ancestors)}}
-        if self._is_auto:
+        if self._is_bump_auto:
             reached = max(state.revision, int.from_bytes(self._meta.get(REACHED_KEY, b"")))
             yield {STATE: {PROPOSAL_KEY: bumped(reached, BUMP_REVISION_AUTO)}}
-        row = state.row_before_bump() if self._is_auto else state.row()
+        row = state.row_before_bump() if self._is_bump_auto else state.row()
         yield {STATE: {STATE_KEY: row, RESTORED_KEY: digest}}
 
     def _sort_by_key(self) -> None:
-        links, parse, pack = cast(Transaction, self._links), kv_pb2.KeyValue.FromString, _METADATA.pack
-        latest = b""
-        for versions in self._versions():
+        links = cast(Transaction, self._links)
+        parse = kv_pb2.KeyValue.FromString
+        pack = _METADATA.pack
+        last_revision = b""
+        for versions in self._version_batches():
             keys, metadata = [], []
             for revision, key_value in versions:
-                if not _is_revision(revision) or revision[:_REVISION_BYTES] <= latest:
+                if not _is_revision(revision) or revision[:_ETCD_REVISION_BYTES] <= last_revision:
                     raise NotBolt(f"{revision!r} is not a valid revision, or is out of order")
-                latest = revision
+                last_revision = revision
                 kv = parse(key_value)
                 keys.append(kv.key)
                 metadata.append(pack(revision, kv.create_revision, kv.version, kv.lease))
-            self._by_key.add(
-                list(map(add, key_encoding.encode_keys(links, keys, self._state), metadata, strict=True))
-            )
+            encoded_keys = key_encoding.encode_keys(links, keys, self._state)
+            self._versions_by_key.add(list(map(add, encoded_keys, metadata, strict=True)))
 
     def _key_rows(self, leases: Mapping[int, object]) -> Iterator[Rows]:
         """Yield the rows of `keys` and `history`, and collect the headers and the attached keys."""
-        live: dict[bytes, KeyRow] = {}
-        for records in in_batches(self._by_key.sorted(), BATCH_ROWS):
+        live_rows: dict[bytes, KeyRow] = {}
+        for records in in_batches(self._versions_by_key.sorted(), BATCH_ROWS):
             anchors: dict[bytes, tuple[()]] = {}
             headers = []
             for record in records:
                 encoded_key = record[:-_METADATA_BYTES]
-                main, sub, is_tombstone, created, version, lease = _fields_of(record, -_METADATA_BYTES)
-                before = live.pop(encoded_key, None)
+                revision, sub, is_tombstone, create_revision, version, lease = _fields_of(
+                    record, -_METADATA_BYTES
+                )
+                previous_row = live_rows.pop(encoded_key, None)
                 if not is_tombstone:
                     # Like etcd, keep a key whose lease is missing, and never expire it.
-                    live[encoded_key] = (created, main, sub, version, lease if lease in leases else 0)
+                    live_rows[encoded_key] = (
+                        create_revision,
+                        revision,
+                        sub,
+                        version,
+                        lease if lease in leases else 0,
+                    )
                 change = DELETED if is_tombstone else CREATED if version == 1 else UPDATED
-                if before or change != CREATED:
-                    previous = live_revision_key(before) if before else NO_REVISION_KEY
-                    headers.append(_HEADER.pack(main, sub, previous, change))
+                if previous_row or change != CREATED:
+                    previous = live_revision_key(previous_row) if previous_row else NO_REVISION_KEY
+                    headers.append(_HEADER.pack(revision, sub, previous, change))
                 if is_tombstone or version % ANCHOR_INTERVAL == 0:
-                    anchors[encoded_key + revision_key_of(main, sub)] = ()
+                    anchors[encoded_key + revision_key_of(revision, sub)] = ()
             self._headers.add(headers)
             # The last key may have further versions in the next batch.
-            complete, live = live, dict([live.popitem()] if live else [])
-            self._attach(complete)
-            yield {KEYS: complete, HISTORY: anchors}
-        self._attach(live)
-        yield {KEYS: live}
+            complete_rows = live_rows
+            live_rows = dict([complete_rows.popitem()]) if complete_rows else {}
+            self._attach(complete_rows)
+            yield {KEYS: complete_rows, HISTORY: anchors}
+        self._attach(live_rows)
+        yield {KEYS: live_rows}
 
     def _attach(self, live: Mapping[bytes, KeyRow]) -> None:
-        self._attached.add([lease_key(row[-1]) + encoded_key for encoded_key, row in live.items() if row[-1]])
+        self._lease_key_rows.add(
+            [lease_key(lease) + encoded_key for encoded_key, (_, _, _, _, lease) in live.items() if lease]
+        )
 
     def _version_rows(self) -> Iterator[Rows]:
         headers = self._headers.sorted()
         header = next(headers, b"")
-        for versions in self._versions():
+        for versions in self._version_batches():
             rows: dict[bytes, bytes] = {}
             for revision, key_value in versions:
-                revision_key = revision[:8] + revision[9:_REVISION_BYTES]
+                revision_key = revision[:8] + revision[9:_ETCD_REVISION_BYTES]
                 if header[:REVISION_BYTES] != revision_key:
                     rows[revision_key] = _CREATION_HEADER + key_value
                     continue
@@ -300,30 +316,36 @@ class _Restoration:
                     (row,) = delete_rows(
                         [previous_of(row)], [parsed(row).key], [int.from_bytes(revision[:8])]
                     )
-                rows[revision_key], header = row, next(headers, b"")
+                rows[revision_key] = row
+                header = next(headers, b"")
             yield {REVISIONS: rows}
 
-    def _versions(self) -> Iterator[list[tuple[bytes, bytes]]]:
+    def _version_batches(self) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yield batches of (revision, version) from etcd's bucket, followed by an empty version that marks
         the bump, if any."""
         batch: list[tuple[bytes, bytes]] = []
-        latest, size_bytes = b"", 0
+        last_revision = b""
+        size_bytes = 0
         for row in self._file.rows(b"key"):
-            latest, key_value = row
+            last_revision, key_value = row
             batch.append(row)
             size_bytes += len(key_value)
             if len(batch) == BATCH_ROWS or size_bytes > BATCH_BYTES:
                 yield batch
                 batch, size_bytes = [], 0
         # If the last revisions were deletions, compaction has left no row of them.
-        self._saved_revision = max(1, int.from_bytes(latest[:8], "big"), _compacted_revision(self._meta))
+        self._saved_revision = max(
+            1, int.from_bytes(last_revision[:8], "big"), _compacted_revision(self._meta)
+        )
         if self._bump_revision:
-            main = self._saved_revision + self._bump_revision
-            batch.append((main.to_bytes(8, "big") + (latest[8:_REVISION_BYTES] or _NO_SUB), b""))
+            bumped_revision = self._saved_revision + self._bump_revision
+            batch.append(
+                (bumped_revision.to_bytes(8, "big") + (last_revision[8:_ETCD_REVISION_BYTES] or _NO_SUB), b"")
+            )
         if batch:
             yield batch
 
-    def _leases(self) -> dict[int, tuple[int, int]]:
+    def _lease_rows(self) -> dict[int, tuple[int, int]]:
         """Return the rows of the leases by id."""
         leases = {}
         for number, (_, row) in enumerate(self._file.rows(b"lease")):

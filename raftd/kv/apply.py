@@ -62,6 +62,8 @@ from raftd.shared.session.fast_codec import header_only
 WRONG_SESSION_TEXT: Final = "raftd: REGISTER needs session 0, and CLOSE a session"
 MALFORMED_REQUEST_TEXT: Final = "raftd: the request is not a protobuf message of its kind"
 INTERNAL_ERROR_TEXT: Final = "raftd: nothing was changed, because of an unexpected error; see the nodes' logs"
+_COMMAND_NUMBER_BITS: Final = 16
+"""The low bits of a command's position in the log, which hold its number within its entry."""
 
 BUGS: Final = (
     ArithmeticError,
@@ -98,8 +100,8 @@ class EntryApplier:
         self.renewed_tokens: list[bytes] = []
         self.removed_bytes: int | None = None
         """See `Applied.removed_bytes`."""
-        self._executed = 0
-        """Number of commands executed so far."""
+        self._executed_count = 0
+        """The number of commands executed so far."""
         self.divergence: Divergence | None = None
         self.policy = policy
         self._user = ""
@@ -146,37 +148,39 @@ class EntryApplier:
         if payload.write_sets and payload.revision != revision:
             reason = f"the leader was at revision {payload.revision}, this member at {revision}"
             self.divergence = Divergence(reason, is_ahead=revision > payload.revision)
-        results = [self._apply_write_set(group) for group in payload.write_sets]
+        results = [self._apply_write_set(write_set) for write_set in payload.write_sets]
         for group, user in zip(payload.groups, payload.users or repeat(""), strict=False):
             self._user = user
-            results.append(self._in_session(group) if group.session else self._without_session(group))
+            results.append(
+                self._apply_in_session(group) if group.session else self._apply_without_session(group)
+            )
         self._sessions.save()
         return results
 
-    def _apply_write_set(self, group: WriteSet) -> GroupResults:
+    def _apply_write_set(self, write_set: WriteSet) -> GroupResults:
         """Queue a write set for writing, and store its results in its session."""
-        results = results_of(group, self._batch.add(group, self._state.revision))
-        session = self._sessions.use(group.session) if group.session else None
+        results = results_of(write_set, self._batch.add(write_set, self._state.revision))
+        session = self._sessions.use(write_set.session) if write_set.session else None
         if session is not None:
-            self._sessions.acknowledge(session, group.first_outstanding)
+            self._sessions.acknowledge(session, write_set.first_outstanding)
             self._sessions.record_all(session, results)
-        self._executed += len(group.sequences)
+        self._executed_count += len(write_set.sequences)
         return results
 
     @property
     def _position(self) -> int:
         """The current command's position in the log: unique and increasing."""
-        return self._entry.index << 16 | self._executed
+        return self._entry.index << _COMMAND_NUMBER_BITS | self._executed_count
 
-    def _without_session(self, group: Group) -> list[ResultFields]:
+    def _apply_without_session(self, group: Group) -> list[ResultFields]:
         results = []
         self.highest_numbers.append(-1)
-        for sequence, kind, key, request in _commands(group):
+        for sequence, kind, key, request in _commands_of(group):
             if kind == _REGISTER:
                 results.append(self._register(sequence))
             else:
                 results.append(self._execute(0, sequence, kind, key, request))
-            self._executed += 1
+            self._executed_count += 1
         return results
 
     def _register(self, sequence: int) -> ResultFields:
@@ -190,15 +194,16 @@ class EntryApplier:
         body = session_pb2.Registered(session=session_id).SerializeToString()
         return Result(0, sequence, OK, "", body, Outcome.DEFINITE)
 
-    def _in_session(self, group: Group) -> GroupResults:
-        sessions, session_id = self._sessions, group.session
+    def _apply_in_session(self, group: Group) -> GroupResults:
+        sessions = self._sessions
+        session_id = group.session
         session = sessions.use(session_id)
         if session is not None and self.policy.enabled and session.user != self.policy.owner_of(self._user):
             session = None  # otherwise one user could retrieve another's results
         if session is not None:
             sessions.acknowledge(session, group.first_outstanding)
-            has_keys = bool(group.keys) and all(group.keys) and not self.policy.enabled
-            if has_keys and sessions.are_new(session, group.sequences):
+            has_only_plain_puts = bool(group.keys) and all(group.keys) and not self.policy.enabled
+            if has_only_plain_puts and sessions.are_new(session, group.sequences):
                 # A group of only new, plain puts is stored as one result. Every release must do so, or
                 # members that apply the same log would have different tables.
                 puts = WriteSet(session_id, 0, group.sequences, group.keys, group.requests)
@@ -206,7 +211,7 @@ class EntryApplier:
                 self.highest_numbers.append(session.highest)
                 return written
         results: list[ResultFields] = []
-        for sequence, kind, key, request in _commands(group):
+        for sequence, kind, key, request in _commands_of(group):
             if session is None:
                 result = _expired_result(session_id, sequence)
             elif kind == _CLOSE:
@@ -214,14 +219,14 @@ class EntryApplier:
                 session = None
                 result = Result(session_id, sequence)
             else:
-                found = sessions.stored_result(session, sequence)
-                if found is None:
+                stored_result = sessions.stored_result(session, sequence)
+                if stored_result is None:
                     result = self._execute(session_id, sequence, kind, key, request)
                     sessions.record(session, result)
                 else:
-                    result = found
+                    result = stored_result
             results.append(result)
-            self._executed += 1
+            self._executed_count += 1
         self.highest_numbers.append(-1 if session is None else session.highest)
         return results
 
@@ -241,8 +246,8 @@ class EntryApplier:
         """
         if not key:
             self._write_batch()
-        state, policy = self._state.fields(), self.policy
-        lease_changes = len(self._lessor.changes)
+        saved_state, saved_policy = self._state.fields(), self.policy
+        lease_change_count = len(self._lessor.changes)
         self._transaction.begin()
         try:
             try:
@@ -259,9 +264,9 @@ class EntryApplier:
                 return self._end_refused(Result(session, sequence, INVALID_ARGUMENT, MALFORMED_REQUEST_TEXT))
         except BUGS as bug:
             self._transaction.undo()
-            self._state.restore(state)
-            self.policy = policy
-            del self._lessor.changes[lease_changes:]
+            self._state.restore(saved_state)
+            self.policy = saved_policy
+            del self._lessor.changes[lease_change_count:]
             self._store.forget_changes()
             self.bugs.append(traceback.format_exc())
             # The text holds only the error's type, because it is stored and must be the same on every node.
@@ -308,9 +313,9 @@ class EntryApplier:
         return header_only(self._store.revision)
 
     def _change_policy(self, data: bytes) -> bytes:
-        after = apply_change(self.policy, data)
-        if after is not self.policy:
-            self._save_policy(after)
+        new_policy = apply_change(self.policy, data)
+        if new_policy is not self.policy:
+            self._save_policy(new_policy)
         return header_only(self._store.revision)
 
     def _save_policy(self, policy: Policy) -> None:
@@ -356,7 +361,7 @@ class EntryApplier:
         return header_only(self._store.revision)
 
 
-def _commands(group: Group) -> Iterator[tuple[int, int, bytes, bytes]]:
+def _commands_of(group: Group) -> Iterator[tuple[int, int, bytes, bytes]]:
     """Yield the sequence number, kind, key and request of each command."""
     return zip(group.sequences, group.kinds, group.keys, group.requests, strict=True)
 

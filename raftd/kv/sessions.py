@@ -48,9 +48,10 @@ SESSION_UNKNOWN_TEXT: Final = "raftd: the session is not known or has expired"
 ACKNOWLEDGED_TEXT: Final = "raftd: the command has been acknowledged already"
 REPLY_GONE_TEXT: Final = "raftd: applied at revision {revision}, reply gone"
 _WRITTEN_FIELDS: Final = 2
+"""In a row of `results`, a run of plain puts has this many fields: its numbers and the first revision."""
 
 
-def _be8(number: int) -> bytes:
+def _as_8_bytes(number: int) -> bytes:
     return number.to_bytes(8, "big")
 
 
@@ -58,16 +59,16 @@ class Session:
     """One session while an entry is applied. The constructor takes the fields of its row in `sessions`."""
 
     __slots__ = (
-        "earlier",
+        "earlier_results",
         "first_outstanding",
-        "fresh",
+        "fresh_results",
         "highest",
         "id",
         "kept_bytes",
         "last_used_ms",
+        "put_runs",
         "rows",
         "user",
-        "written",
     )
 
     def __init__(
@@ -85,15 +86,17 @@ class Session:
         self.last_used_ms = last_used_ms
         self.kept_bytes = kept_bytes
         self.highest = highest
+        """The highest number that has been executed or acknowledged; -1 if there is none."""
         self.rows = list(rows)
+        """The key and the size of each of the session's rows in `results`, in ascending order."""
         self.user = user
         """The user who registered the session. No other user gets its results."""
-        self.fresh: dict[int, ResultFields] = {}
+        self.fresh_results: dict[int, ResultFields] = {}
         """Results from the current entry, by number."""
-        self.written: list[Written] = []
+        self.put_runs: list[Written] = []
         """Results of runs of plain puts in the current entry, in ascending order of numbers."""
-        self.earlier: dict[int, ResultFields] | None = None
-        """Results from earlier entries and from `written`, loaded on the first retry."""
+        self.earlier_results: dict[int, ResultFields] | None = None
+        """Results from earlier entries and from `put_runs`, loaded on the first retry."""
 
 
 class SessionTable:
@@ -109,10 +112,10 @@ class SessionTable:
         """Create a session. At the limit, evict the one that has been idle longest."""
         state = self._state
         while state.session_count >= self._limits.max_sessions:
-            age, _ = next(iter(self._transaction.scan(SESSION_AGES, b"", None)))
-            self._remove(int.from_bytes(age[8:], "big"))
+            age_key, _ = next(iter(self._transaction.scan(SESSION_AGES, b"", None)))
+            self._remove(int.from_bytes(age_key[8:], "big"))
         session = self._loaded[session_id] = Session(session_id, 0, state.cluster_time_ms, user=user)
-        self._transaction.insert(SESSION_AGES, _age(session), ())
+        self._transaction.insert(SESSION_AGES, _age_key(session), ())
         state.session_count += 1
 
     def use(self, session_id: int) -> Session | None:
@@ -123,9 +126,9 @@ class SessionTable:
             session = self._loaded[session_id] = self._load(session_id)
         now_ms = self._state.cluster_time_ms
         if session is not None and now_ms - session.last_used_ms >= self._limits.session_touch_ms:
-            self._transaction.delete(SESSION_AGES, _age(session))
+            self._transaction.delete(SESSION_AGES, _age_key(session))
             session.last_used_ms = now_ms
-            self._transaction.insert(SESSION_AGES, _age(session), ())
+            self._transaction.insert(SESSION_AGES, _age_key(session), ())
         return session
 
     def stored_result(self, session: Session, sequence: int) -> ResultFields | None:
@@ -138,15 +141,16 @@ class SessionTable:
         if sequence >= window_end:
             # This refusal is not recorded, so a retry may still be executed: the outcome is unknown.
             return Result(session.id, sequence, *TOO_MANY_REQUESTS, b"", Outcome.UNKNOWN)
-        if session.earlier is None:
-            session.earlier = self._results(session) | _by_number(session.written)
-        stored = session.fresh.get(sequence) or session.earlier.get(sequence)
+        if session.earlier_results is None:
+            session.earlier_results = self._stored_results(session) | _by_number(session.put_runs)
+        stored = session.fresh_results.get(sequence) or session.earlier_results.get(sequence)
         return None if stored is None else _with_reason(stored)
 
     def record(self, session: Session, result: ResultFields) -> None:
         """Store the result of a command that was just executed, without its body if that is too large."""
         _, sequence, _, _, body, _ = result
-        limits, body_bytes = self._limits, len(body)
+        limits = self._limits
+        body_bytes = len(body)
         if (
             body_bytes > limits.max_kept_result_bytes
             or session.kept_bytes + body_bytes > limits.max_kept_session_bytes
@@ -154,7 +158,7 @@ class SessionTable:
             result = _without_body(result)
         else:
             session.kept_bytes += body_bytes
-        session.fresh[sequence] = result
+        session.fresh_results[sequence] = result
         if sequence > session.highest:
             session.highest = sequence
 
@@ -168,9 +172,9 @@ class SessionTable:
             for result in results:
                 self.record(session, result)
             return
-        session.written.append(results)
-        if session.earlier is not None:
-            session.earlier |= _by_number([results])
+        session.put_runs.append(results)
+        if session.earlier_results is not None:
+            session.earlier_results |= _by_number([results])
         session.highest = max(results.sequences)
 
     def acknowledge(self, session: Session, first_outstanding: int) -> None:
@@ -183,13 +187,13 @@ class SessionTable:
         rows = session.rows
         while rows and rows[0][0] < first_outstanding:
             number, body_bytes = rows.pop(0)
-            self._transaction.delete(RESULTS, _be8(session.id) + _be8(number))
+            self._transaction.delete(RESULTS, _as_8_bytes(session.id) + _as_8_bytes(number))
             session.kept_bytes -= body_bytes
-        for number in [number for number in session.fresh if number < first_outstanding]:
-            _, _, _, _, body, _ = session.fresh.pop(number)
+        for number in [number for number in session.fresh_results if number < first_outstanding]:
+            _, _, _, _, body, _ = session.fresh_results.pop(number)
             session.kept_bytes -= len(body)
-        while session.written and max(session.written[0].sequences) < first_outstanding:
-            del session.written[0]
+        while session.put_runs and max(session.put_runs[0].sequences) < first_outstanding:
+            del session.put_runs[0]
 
     def close(self, session: Session) -> None:
         self._remove(session.id)
@@ -201,14 +205,14 @@ class SessionTable:
         if now_ms < state.next_expiry_ms:
             return
         state.next_expiry_ms = now_ms + limits.session_idle_ms
-        expired: list[int] = []
-        for age, _ in self._transaction.scan(SESSION_AGES, b"", None):
-            expires_ms = int.from_bytes(age[:8], "big") + limits.session_idle_ms
-            if expires_ms > now_ms or len(expired) == limits.max_expired_per_entry:
+        expired_ids: list[int] = []
+        for age_key, _ in self._transaction.scan(SESSION_AGES, b"", None):
+            expires_ms = int.from_bytes(age_key[:8], "big") + limits.session_idle_ms
+            if expires_ms > now_ms or len(expired_ids) == limits.max_expired_per_entry:
                 state.next_expiry_ms = expires_ms
                 break
-            expired.append(int.from_bytes(age[8:], "big"))
-        for session_id in expired:
+            expired_ids.append(int.from_bytes(age_key[8:], "big"))
+        for session_id in expired_ids:
             self._remove(session_id)
 
     def save(self) -> None:
@@ -216,12 +220,12 @@ class SessionTable:
         for session in self._loaded.values():
             if session is None:
                 continue
-            key = _be8(session.id)
-            if session.fresh or session.written:
-                highest = max([*session.fresh, *(max(run.sequences) for run in session.written)])
-                results = tuple(session.fresh.values())
-                runs = tuple((run.sequences, run.first_revision) for run in session.written)
-                self._transaction.insert(RESULTS, key + _be8(highest), results + runs)
+            key = _as_8_bytes(session.id)
+            if session.fresh_results or session.put_runs:
+                highest = max([*session.fresh_results, *(max(run.sequences) for run in session.put_runs)])
+                results = tuple(session.fresh_results.values())
+                runs = tuple((run.sequences, run.first_revision) for run in session.put_runs)
+                self._transaction.insert(RESULTS, key + _as_8_bytes(highest), results + runs)
                 insort(session.rows, (highest, sum(len(body) for _, _, _, _, body, _ in results)))
             row = (
                 session.first_outstanding,
@@ -234,24 +238,24 @@ class SessionTable:
         self._loaded.clear()
 
     def _load(self, session_id: int) -> Session | None:
-        row = self._transaction.get(SESSIONS, _be8(session_id))
+        row = self._transaction.get(SESSIONS, _as_8_bytes(session_id))
         return None if row is None else Session(session_id, *row)
 
-    def _results(self, session: Session) -> dict[int, ResultFields]:
+    def _stored_results(self, session: Session) -> dict[int, ResultFields]:
         """Return all stored results of a session, by number."""
-        found = {}
+        results = {}
         for number, _ in session.rows:
-            row = self._transaction.get(RESULTS, _be8(session.id) + _be8(number))
-            found.update(results_in(session.id, row))
-        return found
+            row = self._transaction.get(RESULTS, _as_8_bytes(session.id) + _as_8_bytes(number))
+            results.update(results_in(session.id, row))
+        return results
 
     def _remove(self, session_id: int) -> None:
         session = self._loaded.get(session_id) or self._load(session_id)
         assert session is not None, session_id
         for number, _ in session.rows:
-            self._transaction.delete(RESULTS, _be8(session_id) + _be8(number))
-        self._transaction.delete(SESSIONS, _be8(session_id))
-        self._transaction.delete(SESSION_AGES, _age(session))
+            self._transaction.delete(RESULTS, _as_8_bytes(session_id) + _as_8_bytes(number))
+        self._transaction.delete(SESSIONS, _as_8_bytes(session_id))
+        self._transaction.delete(SESSION_AGES, _age_key(session))
         self._loaded[session_id] = None
         self._state.session_count -= 1
 
@@ -273,8 +277,8 @@ def _by_number(written: Sequence[Written]) -> dict[int, ResultFields]:
     return {result.sequence: result for run in written for result in run.results()}
 
 
-def _age(session: Session) -> bytes:
-    return _be8(session.last_used_ms) + _be8(session.id)
+def _age_key(session: Session) -> bytes:
+    return _as_8_bytes(session.last_used_ms) + _as_8_bytes(session.id)
 
 
 def _with_reason(stored: ResultFields) -> ResultFields:

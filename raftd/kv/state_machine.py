@@ -54,8 +54,8 @@ class StateMachine:
 
     def __init__(self, limits: Limits = LIMITS) -> None:
         self.limits = limits
-        self._counts = CountCache()
-        self._versions = VersionCache()
+        self._count_cache = CountCache()
+        self._version_cache = VersionCache()
         self._policies = Policies()
 
     def apply(self, transaction: Transaction, entry: Entry) -> Applied:
@@ -84,9 +84,13 @@ class StateMachine:
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )
             results = applier.run(payloads)
-            lease_changes, bugs = applier.lease_changes, applier.bugs
-            highest_numbers, new_versions = applier.highest_numbers, applier.new_versions
-            policy, divergence, renewed_tokens = applier.policy, applier.divergence, applier.renewed_tokens
+            lease_changes = applier.lease_changes
+            bugs = applier.bugs
+            highest_numbers = applier.highest_numbers
+            new_versions = applier.new_versions
+            policy = applier.policy
+            divergence = applier.divergence
+            renewed_tokens = applier.renewed_tokens
             deleted = applier.deleted if state.revision == first_revision else None
             removed_bytes = applier.removed_bytes
             state.save(transaction)
@@ -135,7 +139,7 @@ class StateMachine:
         """Return a view of the store, or raise Status if `check` denies the user. A `user` of None is this
         process itself, which may read everything."""
         state = State.load(reader)
-        view = View(reader, state, self._counts, self._versions)
+        view = View(reader, state, self._count_cache, self._version_cache)
         if user is not None and state.policy_changes and (policy := self._policies.of(reader, state)).enabled:
             check(Authorizer(policy, user, view))
         return view
@@ -166,8 +170,15 @@ class StateMachine:
 
     def sizes(self, reader: Reader, request: SizesRequest, user: str | None = None) -> SizesResponse:
         """Return one page of the sizes under a prefix. Raises Status."""
-        keys = rpc_pb2.RangeRequest(key=request.prefix or b"\0", range_end=prefix_end(request.prefix))
-        return measure(self._view_of_range(reader, user, keys), request, keys.key, keys.range_end)
+        range_request = rpc_pb2.RangeRequest(
+            key=request.prefix or b"\0", range_end=prefix_end(request.prefix)
+        )
+        return measure(
+            self._view_of_range(reader, user, range_request),
+            request,
+            range_request.key,
+            range_request.range_end,
+        )
 
     def view(self, reader: Reader) -> View:
         return View(reader, State.load(reader))
@@ -235,11 +246,11 @@ class StateMachine:
 
     def hash_kv(self, reader: Reader, request: rpc_pb2.HashKVRequest) -> rpc_pb2.HashKVResponse:
         """Return etcd's HashKV, with `header.revision`. It reads the whole history. Raises Status."""
-        found = hash_kv(reader, request.revision)
+        result = hash_kv(reader, request.revision)
         response = rpc_pb2.HashKVResponse(
-            hash=found.hash, compact_revision=found.compacted_revision, hash_revision=found.hash_revision
+            hash=result.hash, compact_revision=result.compacted_revision, hash_revision=result.hash_revision
         )
-        response.header.revision = found.revision
+        response.header.revision = result.revision
         return response
 
     def hash(self, reader: Reader) -> rpc_pb2.HashResponse:

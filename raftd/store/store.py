@@ -92,6 +92,7 @@ from raftd.store.tables.write_transaction import WriteTransaction
 
 BOOTSTRAP_INDEX = 1
 BOOTSTRAP_TERM = 1
+_MEMBER_ID_MAX = (1 << 64) - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,12 +171,12 @@ class Store:
         `tables` are the state machine's tables. `runtime` is the fallback location for the fence mark. Raises
         `StoreRefused` (including `CorruptRecord`), `DiskFull`, `Fenced` or `DirectoryReplaced`.
         """
-        with ExitStack() as opened:
+        with ExitStack() as cleanup:
             pinned = PinnedDirectory(Path(directory))
-            opened.callback(pinned.close)
+            cleanup.callback(pinned.close)
             directory = pinned.path
             lock = DirectoryLock(directory)
-            opened.callback(lock.release)
+            cleanup.callback(lock.release)
             mark = FenceMark(directory, runtime or runtime_directory())
             with refused_on_error(directory):
                 mark.check()
@@ -184,17 +185,17 @@ class Store:
             pinned.check()
             install_staged(directory)
             log = Environment(directory, LOG_FILE, (LOG,), map_size, LOG_MAP_PARTS)
-            opened.callback(log.close)
+            cleanup.callback(log.close)
             journal = Journal(directory)
-            opened.callback(journal.close)
+            cleanup.callback(journal.close)
             data = Environment(directory, DATA_FILE, (*tables, CHANGE_BUFFER), map_size, DATA_MAP_PARTS)
-            opened.callback(data.close)
+            cleanup.callback(data.close)
             store = cls(pinned, lock, mark, log, journal, data, kept_entries, max_unflushed_bytes)
             store._is_new = is_new
             pinned.check()  # otherwise the two databases might be from different directories
             store._load()
             end_first_start(directory)
-            opened.pop_all()
+            cleanup.pop_all()
         return store
 
     def close(self) -> None:
@@ -225,11 +226,11 @@ class Store:
     def claim(self, name: str, token: str) -> None:
         """Assign an unused directory to the member `name` of the cluster with this `token`, or check that it
         already belongs to that member. Raises `StoreRefused`."""
-        claimed = replace(self.identity, name=name, token=token)
-        if self.identity.cluster_id is None and claimed != self.identity:
+        new_identity = replace(self.identity, name=name, token=token)
+        if self.identity.cluster_id is None and new_identity != self.identity:
             with self.storage_errors, self._log_writes.write_and_commit() as changes:
-                changes.put(META, IDENTITY_KEY, sealed_identity(claimed))
-            self.identity = claimed
+                changes.put(META, IDENTITY_KEY, sealed_identity(new_identity))
+            self.identity = new_identity
         if self.identity.name != name:
             raise StoreRefused(
                 f"data directory {self.directory} belongs to node {self.identity.name!r}, not to {name!r}"
@@ -293,7 +294,8 @@ class Store:
         assert self.identity.cluster_id is not None, "the directory is not part of a cluster yet"
         applied_index = self.state.applied_index
         with self.read_log() as reader:
-            base_term, entries = self.position.base_term, []
+            base_term = self.position.base_term
+            entries = []
             first = max(applied_index, self.position.base_index + 1)
             for entry, _ in read_entries(reader, self.position, first):
                 if entry.index == applied_index:
@@ -318,12 +320,14 @@ class Store:
     def _check_counts(self) -> None:
         """Check the number of records in each table, since checksums cannot reveal a missing record."""
         with self.read_log() as log, self.read() as data:
-            expected = [(log, LOG, self.position.last_index - self.position.base_index)]
-            expected += [(data, table, checksum.keys) for table, checksum in self.state.checksums.items()]
-            for reader, table, count in expected:
-                found = reader.count(table)
-                if found != count:
-                    raise CorruptRecord(table, "", f"{found} records instead of {count}")
+            expected_counts = [(log, LOG, self.position.last_index - self.position.base_index)]
+            expected_counts += [
+                (data, table, checksum.keys) for table, checksum in self.state.checksums.items()
+            ]
+            for reader, table, expected_count in expected_counts:
+                count = reader.count(table)
+                if count != expected_count:
+                    raise CorruptRecord(table, "", f"{count} records instead of {expected_count}")
 
     def read(self) -> AbstractContextManager[ReadTransaction]:
         """Return a read transaction on the flushed tables, for any thread. Hold it briefly: it keeps LMDB
@@ -335,7 +339,9 @@ class Store:
         the tables fit into the page cache, or the average row is larger than a page."""
         size_bytes = self.data.size_bytes()
         rows = sum([checksum.keys for checksum in self.state.checksums.values()])
-        is_wasteful = budgets.limit_bytes() // 2 < size_bytes < rows * SHARED_PAGE_BYTES
+        exceeds_page_cache = size_bytes > budgets.limit_bytes() // 2
+        has_small_rows = size_bytes < rows * SHARED_PAGE_BYTES
+        is_wasteful = exceeds_page_cache and has_small_rows
         return self._read_ahead.disabled() if is_wasteful else nullcontext()
 
     def read_log(self) -> AbstractContextManager[ReadTransaction]:
@@ -361,8 +367,8 @@ class Store:
     @property
     def commit_began_s(self) -> float | None:
         """When the oldest LMDB commit in progress began (monotonic clock); None if there is none."""
-        began = [database.commit_began_s for database in (self.log, self.data)]
-        return min((began_s for began_s in began if began_s is not None), default=None)
+        start_times = [database.commit_began_s for database in (self.log, self.data)]
+        return min((began_s for began_s in start_times if began_s is not None), default=None)
 
     @property
     def capacity_bytes(self) -> int:
@@ -439,10 +445,10 @@ class Store:
         return True
 
     def _trim_log(self) -> None:
-        last = self.trimming.due(self.position, lambda: self.log.table_bytes(LOG))
-        if last is not None:
+        last_index = self.trimming.due(self.position, lambda: self.log.table_bytes(LOG))
+        if last_index is not None:
             with self._log_writes.write_later() as changes:
-                trim_entries(changes, self.position, last)
+                trim_entries(changes, self.position, last_index)
                 changes.put(META, POSITION_KEY, self.position.sealed())
 
     def commit_log(self) -> None:
@@ -525,45 +531,45 @@ class Store:
             sync_directory(self.files)
         with self.storage_errors, self.data.lmdb.begin(write=True) as transaction:
             self.data.open_tables(transaction)
-            filled = self.data.nonempty_tables(transaction)
-            sealed = self.data.get_meta(transaction, STATE_KEY)
+            nonempty_data_tables = self.data.nonempty_tables(transaction)
+            state_record = self.data.get_meta(transaction, STATE_KEY)
             snapshot = read_snapshot(self.data.get_meta(transaction, SNAPSHOT_KEY))
             self.data.buffered = self.change_buffer.load(transaction)
             self._load_blocks(transaction)
         with self.storage_errors:
             with self.log.lmdb.begin(write=True) as transaction:
                 self.log.open_tables(transaction)
-                log_filled = self.log.nonempty_tables(transaction)
+                nonempty_log_tables = self.log.nonempty_tables(transaction)
             self._log_writes.recover()
             with self._log_writes.write_and_commit() as changes:
-                self._load_log(changes, [*log_filled, *filled])
+                self._load_log(changes, [*nonempty_log_tables, *nonempty_data_tables])
                 if snapshot is not None and reset_to_snapshot(changes, self.position, *snapshot):
                     changes.put(META, POSITION_KEY, self.position.sealed())
-        if self.position.last_index == 0 and not filled:
+        if self.position.last_index == 0 and not nonempty_data_tables:
             self.state.member_id = self.identity.member_id
             with self.storage_errors:
                 self.flush(0)
         else:
-            self._load_state(sealed)
+            self._load_state(state_record)
 
-    def _load_log(self, changes: Changes, filled: Sequence[str]) -> None:
-        """Load the identity, cluster and log position. `filled` lists the non-empty tables."""
+    def _load_log(self, changes: Changes, nonempty_tables: Sequence[str]) -> None:
+        """Load the identity, cluster and log position."""
         if changes.get(META, POSITION_KEY) is None and changes.get(META, IDENTITY_KEY) is None:
-            for table in filled:
-                raise CorruptRecord(META, "", f"it is empty, but table {table} is not")
-            self.identity = DirectoryIdentity(secrets.randbelow((1 << 64) - 1) + 1)
+            if nonempty_tables:
+                raise CorruptRecord(META, "", f"it is empty, but table {nonempty_tables[0]} is not")
+            self.identity = DirectoryIdentity(secrets.randbelow(_MEMBER_ID_MAX) + 1)  # never 0
             changes.put(META, IDENTITY_KEY, sealed_identity(self.identity))
             changes.put(META, POSITION_KEY, self.position.sealed())
             return
         self.identity = read_identity(changes.get(META, IDENTITY_KEY))
-        sealed = changes.get(META, CLUSTER_KEY)
-        if sealed is not None:
-            self.identity = replace(self.identity, cluster_id=read_cluster(sealed).cluster_id)
+        cluster_record = changes.get(META, CLUSTER_KEY)
+        if cluster_record is not None:
+            self.identity = replace(self.identity, cluster_id=read_cluster(cluster_record).cluster_id)
         self.position = read_position(changes.get(META, POSITION_KEY))
 
-    def _load_state(self, sealed: bytes | None) -> None:
+    def _load_state(self, state_record: bytes | None) -> None:
         """Load the state of `data.mdb` and check that it is consistent with `log.mdb`."""
-        self.state = read_state(sealed, self.data.tables)
+        self.state = read_state(state_record, self.data.tables)
         if not self.has_log:
             self.state.member_id = self.identity.member_id  # it may have joined a cluster since
         if self.state.member_id != self.identity.member_id:
@@ -573,11 +579,11 @@ class Store:
             )
         applied_index, position = self.state.applied_index, self.position
         if applied_index > position.last_index:
-            what = f"the log ends at {position.last_index}, before the applied index {applied_index}"
-            raise CorruptRecord(LOG, "", what)
+            problem = f"the log ends at {position.last_index}, before the applied index {applied_index}"
+            raise CorruptRecord(LOG, "", problem)
         if applied_index < position.base_index:
-            what = f"the log begins after {position.base_index}, beyond the applied index {applied_index}"
-            raise CorruptRecord(LOG, "", what)
+            problem = f"the log begins after {position.base_index}, beyond the applied index {applied_index}"
+            raise CorruptRecord(LOG, "", problem)
         self.trimming.flushed_index = applied_index
         if self.identity.cluster_id is not None:
             self._mark_membership_applied()

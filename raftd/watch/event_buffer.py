@@ -66,13 +66,13 @@ class EventBuffer:
         self._hub = hub
         self._queue: deque[_Queued | Gap] = deque()
         """Batches, and the gaps between them."""
-        self._kept: deque[EventBatch] = deque()
+        self._saved_batches: deque[EventBatch] = deque()
         """Events from gaps, saved just before a compaction would have removed them."""
         # Used while an entry is applied:
-        self._through = 0
+        self._queued_through = 0
         """The last revision in the queue."""
         self._gaps: deque[Gap] = deque()
-        self._kept_through = 0
+        self._saved_through = 0
         self._added_bytes = 0
         # Used by the Trio thread:
         self._taken_bytes = 0
@@ -103,13 +103,13 @@ class EventBuffer:
         """
         self._add_gap(applied.first_revision - 1)
         has_capacity = self._added_bytes - self._taken_bytes < config.WATCH_QUEUED_BYTES
-        found = changes_of(transaction, applied, wants_prev=self._hub.prev_kv_count > 0)
-        if not has_capacity or found is None:
+        entry_changes = changes_of(transaction, applied, wants_prev=self._hub.prev_kv_count > 0)
+        if not has_capacity or entry_changes is None:
             self._add_gap(applied.revision, applied.deleted)
             return
         changes: list[Change] = []
         batch_bytes = 0
-        for change in found:
+        for change in entry_changes:
             changes.append(change)
             batch_bytes += size_bytes(change)
             if batch_bytes > config.WATCH_ENTRY_BYTES:
@@ -119,7 +119,7 @@ class EventBuffer:
             _Queued(EventBatch(applied.first_revision, applied.revision, changes), batch_bytes)
         )
         self._added_bytes += batch_bytes
-        self._through = applied.revision
+        self._queued_through = applied.revision
 
     def keep_before(self, transaction: Reader, entry: Entry) -> None:
         """Save the events in gaps that this entry's compaction would remove. Call this before applying the
@@ -147,26 +147,28 @@ class EventBuffer:
             self._gaps.popleft()
         if not self._gaps:
             return
-        first = max(self._hub.revision + 1, self._kept_through + 1, self._gaps[0].first)
+        first = max(self._hub.revision + 1, self._saved_through + 1, self._gaps[0].first)
         # The compacted revision's own events survive, but not their previous values.
-        compacted = _compacted_by(entry) - (self._hub.prev_kv_count == 0)
-        last = min(self._gaps[-1].last, compacted)
-        while first <= last and len(self._kept) < MAX_KEPT_BATCHES:
+        last_affected = _compacted_by(entry)
+        if self._hub.prev_kv_count == 0:
+            last_affected -= 1
+        last = min(self._gaps[-1].last, last_affected)
+        while first <= last and len(self._saved_batches) < MAX_KEPT_BATCHES:
             batch = read_batch(transaction, first, last, wants_prev=True)
             if batch.compacted_revision > first:
                 return
-            self._kept.append(batch)
-            self._kept_through = batch.last
+            self._saved_batches.append(batch)
+            self._saved_through = batch.last
             first = batch.last + 1
 
     def _add_gap(self, last: int, keys: tuple[bytes, bytes | None] | None = None) -> None:
         """Record a gap from the end of the queue up to revision `last`."""
-        first = max(self._through, self._hub.revision) + 1
+        first = max(self._queued_through, self._hub.revision) + 1
         if first <= last:
-            left_out = Gap(first, last, keys)
-            self._gaps.append(left_out)
-            self._queue.append(left_out)
-            self._through = last
+            gap = Gap(first, last, keys)
+            self._gaps.append(gap)
+            self._queue.append(gap)
+            self._queued_through = last
 
     # The Trio thread.
 
@@ -176,17 +178,17 @@ class EventBuffer:
         self._drop_before(first)
         if self._queue and isinstance(head := self._queue[0], Gap) and head.keys is not None:
             return EventBatch(first, head.last, (), left_out=head.keys)
-        taken: list[EventBatch] = []
+        batches: list[EventBatch] = []
         taken_bytes = 0
         while self._queue and taken_bytes < config.WATCH_READ_BYTES:
             head = self._queue[0]
             if isinstance(head, Gap) or head.batch.first > last:
                 break
-            taken.append(head.batch)
+            batches.append(head.batch)
             taken_bytes += head.size_bytes
             self._queue.popleft()
         self._taken_bytes += taken_bytes
-        return from_revision(first, taken) if taken else None
+        return from_revision(first, batches) if batches else None
 
     def gap_end(self, first: int, last: int) -> int:
         """Return the last revision whose events must be read from the tables."""
@@ -196,11 +198,11 @@ class EventBuffer:
 
     def take_kept(self, first: int) -> EventBatch | None:
         """Return the events from `first` on that were saved before a compaction, if any."""
-        while self._kept and self._kept[0].last < first:
-            self._kept.popleft()
-        if not self._kept or self._kept[0].first > first:
+        while self._saved_batches and self._saved_batches[0].last < first:
+            self._saved_batches.popleft()
+        if not self._saved_batches or self._saved_batches[0].first > first:
             return None
-        return from_revision(first, [self._kept.popleft()])
+        return from_revision(first, [self._saved_batches.popleft()])
 
     def _drop_before(self, first: int) -> None:
         while self._queue:
@@ -263,14 +265,14 @@ def read_batch(
     With `ranges`, the batch serves only the watchers of those ranges, and large revisions are packed by
     `in_runs`. Raises `RevisionTooLarge` if a revision still does not fit in memory.
     """
-    large_before = first + config.WATCH_FIRST_READ_REVISIONS if is_large else 0
+    first_read_end = first + config.WATCH_FIRST_READ_REVISIONS if is_large else 0
     changes: list[Change] = []
     batch_bytes = 0
     try:
-        found = read_changes(reader, first, last, wants_prev=wants_prev, wanted=only)
-        for change in in_runs(found, ranges) if ranges else found:
+        stored_changes = read_changes(reader, first, last, wants_prev=wants_prev, wanted=only)
+        for change in in_runs(stored_changes, ranges) if ranges else stored_changes:
             limit_bytes = (
-                config.WATCH_FIRST_READ_BYTES if change.revision < large_before else config.WATCH_READ_BYTES
+                config.WATCH_FIRST_READ_BYTES if change.revision < first_read_end else config.WATCH_READ_BYTES
             )
             if batch_bytes >= limit_bytes and change.revision > changes[-1].revision:
                 return EventBatch(first, changes[-1].revision, changes)
@@ -281,6 +283,8 @@ def read_batch(
             if ranges and batch_bytes > config.WATCH_REVISION_BYTES:
                 raise RevisionTooLarge(change.revision)
     except Compacted as compacted:
-        kept = read_batch(reader, compacted.revision, last, wants_prev, only, ranges=ranges, on_huge=on_huge)
-        return replace(kept, first=first, compacted_revision=compacted.revision)
+        surviving_batch = read_batch(
+            reader, compacted.revision, last, wants_prev, only, ranges=ranges, on_huge=on_huge
+        )
+        return replace(surviving_batch, first=first, compacted_revision=compacted.revision)
     return EventBatch(first, last, changes)

@@ -146,7 +146,8 @@ class Hub:
     def add(self, watcher: Watcher) -> None:
         """Add a watcher. Its `created` reply goes into the outbox before any of its events can."""
         self._start_watching()
-        self.prev_kv_count += watcher.options.prev_kv
+        if watcher.options.prev_kv:
+            self.prev_kv_count += 1
         watcher.start_revision = watcher.next_revision
         outbox = watcher.outbox
         outbox.watchers[watcher.id] = watcher
@@ -176,7 +177,8 @@ class Hub:
 
     def remove(self, watcher: Watcher) -> None:
         """Remove a watcher without notifying its client. Idempotent."""
-        self.prev_kv_count -= watcher.options.prev_kv and watcher.is_active
+        if watcher.options.prev_kv and watcher.is_active:
+            self.prev_kv_count -= 1
         watcher.is_active = False
         watcher.outbox.watchers.pop(watcher.id, None)
         self._unsync(watcher)
@@ -205,7 +207,8 @@ class Hub:
     def _sync(self, watcher: Watcher) -> None:
         assert watcher.next_revision > self.revision, (watcher.next_revision, self.revision)
         watcher.group = self._synced.add(watcher.key_range, watcher)
-        watcher.was_synced, watcher.wants_large_read = True, False
+        watcher.was_synced = True
+        watcher.wants_large_read = False
         self._synced_count += 1
 
     def _unsync(self, watcher: Watcher) -> None:
@@ -233,36 +236,40 @@ class Hub:
         assert batch.first == self.revision + 1, (batch.first, self.revision)
         self.revision = batch.last
         if batch.compacted_revision > batch.first:
-            yield from self._make_lagging(batch, b"", None)
+            yield from self._make_range_lag(batch, b"", None)
         elif batch.left_out is not None:
-            yield from self._make_lagging(batch, *batch.left_out)
+            yield from self._make_range_lag(batch, *batch.left_out)
         else:
-            groups: dict[Group[Watcher], list[Change]] = {}
-            yield from _assign(batch.changes, self._synced, groups)
-            for group, changes in groups.items():
-                yield from self._deliver(list(group.members), changes, batch.last, hold_back=self._lag)
+            changes_by_group: dict[Group[Watcher], list[Change]] = {}
+            yield from _assign_to_groups(batch.changes, self._synced, changes_by_group)
+            for group, changes in changes_by_group.items():
+                yield from self._deliver(
+                    list(group.members), changes, batch.last, hold_back=self._start_lagging
+                )
         self.complete_revision = batch.last
         self._answer_progress_requests()
 
     def on_publish_failed(self, batch: EventBatch) -> Iterator[None]:
         """After `publish` has failed, make the watchers that it did not serve lag, so that they get the
         events from the history."""
-        yield from self._make_lagging(batch, b"", None)
+        yield from self._make_range_lag(batch, b"", None)
         self.complete_revision = batch.last
         self._answer_progress_requests()
 
-    def _make_lagging(self, batch: EventBatch, start: bytes, end: bytes | None) -> Iterator[None]:
+    def _make_range_lag(self, batch: EventBatch, start: bytes, end: bytes | None) -> Iterator[None]:
         """Make the watchers of keys with start ≤ key < end lag, because the batch lacks their events.
         Catching up then delivers the events, or reports them as compacted."""
         for group in self._synced.groups():
-            if (end is not None and end <= group.start) or (group.end is not None and group.end <= start):
+            is_after_range = end is not None and end <= group.start
+            is_before_range = group.end is not None and group.end <= start
+            if is_after_range or is_before_range:
                 continue
             for watcher in list(group.members):
                 if watcher.next_revision <= batch.last:
-                    self._lag(watcher, max(watcher.next_revision, batch.first))
+                    self._start_lagging(watcher, max(watcher.next_revision, batch.first))
             yield
 
-    def _lag(self, watcher: Watcher, next_revision: int) -> None:
+    def _start_lagging(self, watcher: Watcher, next_revision: int) -> None:
         self._unsync(watcher)
         watcher.next_revision = next_revision
         self._lagging[watcher] = None
@@ -301,21 +308,21 @@ class Hub:
         for watcher in catch_up.watchers:
             if not self._is_lagging(watcher) or watcher.next_revision > batch.last:
                 continue
-            oldest = batch.compacted_revision if watcher.was_synced else compacted_revision
-            if watcher.next_revision < oldest:
+            oldest_revision = batch.compacted_revision if watcher.was_synced else compacted_revision
+            if watcher.next_revision < oldest_revision:
                 self.cancel(watcher, compact_revision=compacted_revision)
             else:
                 index.add(watcher.key_range, watcher)
         if len(batch.changes) > self._limits.slice_watchers:
             yield  # only for large batches, or new events would keep the watchers from ever catching up
-        groups: dict[Group[Watcher], list[Change]] = {}
-        yield from _assign(batch.changes, index, groups)
-        stuck: set[Watcher] = set()
-        hold_back = partial(_note_stuck, stuck)
-        for group, changes in groups.items():
+        changes_by_group: dict[Group[Watcher], list[Change]] = {}
+        yield from _assign_to_groups(batch.changes, index, changes_by_group)
+        stuck_watchers: set[Watcher] = set()
+        hold_back = partial(_note_stuck, stuck_watchers)
+        for group, changes in changes_by_group.items():
             yield from self._deliver(list(group.members), changes, batch.last, hold_back=hold_back)
         for watcher in catch_up.watchers:
-            if not self._is_lagging(watcher) or watcher in stuck:
+            if not self._is_lagging(watcher) or watcher in stuck_watchers:
                 continue
             watcher.next_revision = max(watcher.next_revision, batch.last + 1)
             del self._lagging[watcher]
@@ -346,12 +353,12 @@ class Hub:
         self,
         watchers: Iterable[Watcher],
         changes: list[Change],
-        last: int,
+        last_revision: int,
         *,
         hold_back: Callable[[Watcher, int], None],
     ) -> Iterator[None]:
-        """Put the changes, which cover the revisions up to `last`, into the outboxes of the watchers of one
-        range.
+        """Put the changes, which cover the revisions up to `last_revision`, into the outboxes of the watchers
+        of one range.
 
         The events are encoded once for all watchers that have the same options and need the same revisions.
         Encoding may yield, and a client may cancel its watch at any yield, so `is_active` is checked only
@@ -362,16 +369,17 @@ class Hub:
         the first event that it misses, and must arrange for the watcher to be served from the history,
         starting there.
         """
-        shared: dict[tuple[EventOptions, int], list[Serialized]] = {}
+        encoded_by_variant: dict[tuple[EventOptions, int], list[Serialized]] = {}
         for number, watcher in enumerate(watchers):
             if number % self._limits.slice_watchers == self._limits.slice_watchers - 1:
                 yield
-            begin = watcher.next_revision if watcher.next_revision > changes[0].revision else 0
-            variant = watcher.options, begin
-            parts = shared.get(variant)
-            if parts is None:
-                parts = shared[variant] = yield from self._encode_events(watcher, changes)
-            if not (parts and watcher.is_active):
+            # 0 stands for all revisions of the changes.
+            first_revision = watcher.next_revision if watcher.next_revision > changes[0].revision else 0
+            variant = watcher.options, first_revision
+            messages = encoded_by_variant.get(variant)
+            if messages is None:
+                messages = encoded_by_variant[variant] = yield from self._encode_events(watcher, changes)
+            if not (messages and watcher.is_active):
                 continue
             if watcher.outbox.backlog.free_bytes <= 0 or (
                 watcher.options.prev_kv and any(change.with_prev is None for change in changes)
@@ -379,46 +387,47 @@ class Hub:
                 revision = next(change.revision for change in changes if watcher.is_interested_in(change))
                 hold_back(watcher, revision)
                 continue
-            self._send(watcher, parts, last)
+            self._send(watcher, messages, last_revision)
 
     def _encode_events(
         self, watcher: Watcher, changes: Iterable[Change]
     ) -> Generator[None, None, list[Serialized]]:
         """Return the events that the watcher wants, one blob for each message."""
-        parts: list[Serialized] = []
-        part: list[bytes] = []
+        messages: list[Serialized] = []
+        # The current message. Its first `joined_pieces` pieces are final, and the others are single events.
+        pieces: list[bytes] = []
         size_bytes = joined_pieces = 0
         for number, change in enumerate(changes, 1):
             if number % CHANGES_PER_TURN == 0:
                 # One revision may have a million events, too many to join in one step.
-                if len(part) > joined_pieces:
-                    part[joined_pieces:] = [b"".join(part[joined_pieces:])]
+                if len(pieces) > joined_pieces:
+                    pieces[joined_pieces:] = [b"".join(pieces[joined_pieces:])]
                     joined_pieces += 1
                 yield
             if not watcher.is_interested_in(change):
                 continue
-            event = change.with_prev or change.event if watcher.options.prev_kv else change.event
+            event = (change.with_prev or change.event) if watcher.options.prev_kv else change.event
             event = event if change.is_run else event_field(event)
-            if part and watcher.options.fragment and size_bytes + len(event) > self._limits.fragment_bytes:
-                parts.append(_message_of(part, joined_pieces))
-                part, size_bytes, joined_pieces = [], 0, 0
-            part.append(event)
+            if pieces and watcher.options.fragment and size_bytes + len(event) > self._limits.fragment_bytes:
+                messages.append(_message_of(pieces, joined_pieces))
+                pieces, size_bytes, joined_pieces = [], 0, 0
+            pieces.append(event)
             size_bytes += len(event)
             if change.is_run:  # a run is not joined with its neighbours, which would double its memory
-                if len(part) > joined_pieces + 2:
-                    part[joined_pieces:-1] = [b"".join(part[joined_pieces:-1])]
-                joined_pieces = len(part)
-        if part:
-            parts.append(_message_of(part, joined_pieces))
-        return parts
+                if len(pieces) > joined_pieces + 2:
+                    pieces[joined_pieces:-1] = [b"".join(pieces[joined_pieces:-1])]
+                joined_pieces = len(pieces)
+        if pieces:
+            messages.append(_message_of(pieces, joined_pieces))
+        return messages
 
-    def _send(self, watcher: Watcher, parts: Sequence[Serialized], last: int) -> None:
+    def _send(self, watcher: Watcher, messages: Sequence[Serialized], last_revision: int) -> None:
         outbox = watcher.outbox
-        outbox.show(last)
-        for number, part in enumerate(parts, 1):
-            more = number < len(parts)
-            outbox.put(events_response(outbox.shown_revision, watcher.id, part, more=more))
-        watcher.next_revision = last + 1
+        outbox.show(last_revision)
+        for number, message in enumerate(messages, 1):
+            has_more = number < len(messages)
+            outbox.put(events_response(outbox.shown_revision, watcher.id, message, more=has_more))
+        watcher.next_revision = last_revision + 1
         watcher.is_quiet = watcher.wants_large_read = False
 
     # Progress
@@ -485,22 +494,24 @@ def _message_of(pieces: list[bytes], joined_pieces: int) -> Serialized:
     return Chunks(pieces) if joined_pieces > 1 else b"".join(pieces)
 
 
-def _assign(
-    changes: Sequence[Change], index: RangeIndex[Watcher], groups: dict[Group[Watcher], list[Change]]
+def _assign_to_groups(
+    changes: Sequence[Change],
+    index: RangeIndex[Watcher],
+    changes_by_group: dict[Group[Watcher], list[Change]],
 ) -> Iterator[None]:
     """Add each change to the list of every group whose range contains its key."""
-    only = index.only()  # for example, one client reading the whole history
+    only_group = index.only()  # for example, one client reading the whole history
     for first in range(0, len(changes), CHANGES_PER_TURN):
         if first:
             yield
-        some = changes[first : first + CHANGES_PER_TURN]
-        if only is not None:
-            if held := [change for change in some if only.has_key(change.key)]:
-                groups.setdefault(only, []).extend(held)
+        some_changes = changes[first : first + CHANGES_PER_TURN]
+        if only_group is not None:
+            if matching := [change for change in some_changes if only_group.has_key(change.key)]:
+                changes_by_group.setdefault(only_group, []).extend(matching)
             continue
-        for change in some:
+        for change in some_changes:
             for group in index.matching(change.key):
-                groups.setdefault(group, []).append(change)
+                changes_by_group.setdefault(group, []).append(change)
 
 
 @dataclass(frozen=True, slots=True)

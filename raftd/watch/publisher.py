@@ -78,14 +78,14 @@ class Publisher:
         node.applier.before_compaction.append(self._buffer.keep_before)
         node.applier.after_apply.append(self._buffer.add)
         node.follow(self._on_applied)
-        self._arrived = trio.Event()
+        self._has_new_events = trio.Event()
         """Set when there are events to publish."""
-        self._lagging = trio.Event()
+        self._has_lagging_watchers = trio.Event()
 
     def wake_catch_up(self) -> None:
         """Wake the catch-up task: a watcher has started lagging, or a lagging watcher's outbox has capacity
         again."""
-        self._lagging.set()
+        self._has_lagging_watchers.set()
 
     def _on_watched(self, is_watched: bool) -> None:
         self._node.is_watched = is_watched
@@ -94,7 +94,7 @@ class Publisher:
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
         if self.hub.is_watched and applied.revision > self.hub.revision:
-            self._arrived.set()
+            self._has_new_events.set()
 
     async def run(self) -> None:
         """Run until cancelled. Store errors propagate and stop the node."""
@@ -111,11 +111,11 @@ class Publisher:
         while True:
             first, last = hub.revision + 1, tables.applied_revision
             if first > last or not hub.is_watched:
-                await self._arrived.wait()
-                self._arrived = trio.Event()
+                await self._has_new_events.wait()
+                self._has_new_events = trio.Event()
                 continue
-            with ExitStack() as holding:
-                await self._publish_from(first, last, partial(self._read, limiter, holding))
+            with ExitStack() as batch_context:
+                await self._publish_from(first, last, partial(self._read, limiter, batch_context))
 
     async def _publish_from(self, first: int, last: int, read: _ReadEvents) -> None:
         """Publish the next batch of events, which begins at `first` and ends at `last` or earlier.
@@ -155,48 +155,49 @@ class Publisher:
         limiter = trio.CapacityLimiter(1)
         self.wake_catch_up()  # after a failure, watchers may be waiting
         while True:
-            await self._lagging.wait()
-            self._lagging = trio.Event()
-            while (wanted := hub.next_catch_up()) is not None:
+            await self._has_lagging_watchers.wait()
+            self._has_lagging_watchers = trio.Event()
+            while (catch_up := hub.next_catch_up()) is not None:
                 try:
-                    await self._serve_from_history(wanted, limiter)
+                    await self._serve_from_history(catch_up, limiter)
                 except FATAL_STORE_ERRORS:
                     raise
                 except RevisionTooLarge as error:
-                    hub.on_catch_up_failed(wanted, str(error))
+                    hub.on_catch_up_failed(catch_up, str(error))
                 except Exception as error:
-                    cancelled = hub.on_catch_up_failed(wanted, unexpected(error).text)
+                    first = catch_up.first
+                    cancelled = hub.on_catch_up_failed(catch_up, unexpected(error).text)
                     log_failure(
-                        f"{len(wanted.watchers)} watches are served one by one"
+                        f"{len(catch_up.watchers)} watches are served one by one"
                         if cancelled is None
-                        else f"the watch of {cancelled.key_range} from revision {wanted.first} is cancelled",
+                        else f"the watch of {cancelled.key_range} from revision {first} is cancelled",
                         error,
                     )
                 # Yield only after the read. Events that were published during a yield before it would keep
                 # the watchers from ever catching up.
                 await trio.lowlevel.checkpoint()
 
-    async def _serve_from_history(self, wanted: CatchUp, limiter: trio.CapacityLimiter) -> None:
-        with ExitStack() as holding:
-            is_large = wanted.watchers[0].wants_large_read
-            ranges = {watcher.key_range for watcher in wanted.watchers}
+    async def _serve_from_history(self, catch_up: CatchUp, limiter: trio.CapacityLimiter) -> None:
+        with ExitStack() as batch_context:
+            is_large = catch_up.watchers[0].wants_large_read
+            ranges = {watcher.key_range for watcher in catch_up.watchers}
             batch = await self._read(
                 limiter,
-                holding,
-                wanted.first,
-                wanted.last,
-                wanted.wants_prev,
-                wanted.only,
+                batch_context,
+                catch_up.first,
+                catch_up.last,
+                catch_up.wants_prev,
+                catch_up.only,
                 is_large=is_large,
                 ranges=ranges,
             )
-            await _in_slices(self.hub.deliver_history(wanted, batch))
+            await _in_slices(self.hub.deliver_history(catch_up, batch))
             await _free_if_huge(batch)
 
     async def _read(
         self,
         limiter: trio.CapacityLimiter,
-        holding: ExitStack,
+        batch_context: ExitStack,
         first: int,
         last: int,
         wants_prev: bool,
@@ -208,10 +209,10 @@ class Publisher:
         """Read events from the tables, from `first` up to `last` or the size limit. Changes that do not match
         `only` may be omitted. For `is_large` and `ranges`, see `read_batch`.
 
-        A huge batch suspends full garbage collections until `holding` is closed. Smaller batches must not
-        suspend them, because busy watches always have a batch in progress.
+        A huge batch suspends full garbage collections until `batch_context` is closed. Smaller batches must
+        not suspend them, because busy watches always have a batch in progress.
         """
-        on_huge = partial(holding.enter_context, no_full_collections)
+        on_huge = partial(batch_context.enter_context, no_full_collections)
 
         def read(reader: Reader) -> EventBatch:
             return read_batch(

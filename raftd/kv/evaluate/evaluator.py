@@ -34,7 +34,7 @@ from raftd.kv.schema.write_set import WriteSet
 from raftd.kv.sessions import are_new
 from raftd.shared.errors import Status
 
-_KEEP_KEYS: Final = frozenset(
+_KINDS_THAT_KEEP_KEYS: Final = frozenset(
     {
         Kind.LEASE_GRANT,
         Kind.LEASE_CHECKPOINT,
@@ -48,7 +48,7 @@ _KEEP_KEYS: Final = frozenset(
 )
 
 
-class _Session(NamedTuple):
+class _KnownSession(NamedTuple):
     """A session that existed at the cluster time `used_ms`, and the highest sequence number that it has
     used."""
 
@@ -67,7 +67,7 @@ class Evaluator:
 
     def __init__(self, limits: Limits, keys: ProposedState, policy: Policy | None = None) -> None:
         self.revision: int | None = None
-        self._keys = keys
+        self._proposed_state = keys
         self.policy = policy or Policy()
         """The policy after the last applied entry. A change of the policy must be applied before anything
         else is evaluated."""
@@ -77,7 +77,7 @@ class Evaluator:
         self._is_leader = False
         self._deferred_index = 0
         """The last entry that must be applied before the state is known."""
-        self._sessions: dict[int, _Session] = {}
+        self._sessions: dict[int, _KnownSession] = {}
         """The known sessions, least recently used first."""
         self._sessions_in_log: dict[int, int] = {}
         """Sessions whose state will be known once an entry is applied, with the index of that entry."""
@@ -106,10 +106,11 @@ class Evaluator:
         self._reset(max(index, self._deferred_index))
 
     def _reset(self, deferred_index: int) -> None:
-        self.revision, self._deferred_index = None, deferred_index
+        self.revision = None
+        self._deferred_index = deferred_index
         self._sessions.clear()
         self._sessions_in_log.clear()
-        self._keys.clear()
+        self._proposed_state.clear()
 
     # Events of the log.
 
@@ -125,14 +126,15 @@ class Evaluator:
             elif group.session and group.session not in self._sessions:
                 self._sessions_in_log[group.session] = index
             if not has_no_key_changes(group):
-                self.revision, self._deferred_index = None, index
+                self.revision = None
+                self._deferred_index = index
 
     def on_applied(self, index: int, applied: Applied) -> None:
         """Record the effects of an applied entry."""
         self.policy = applied.policy or self.policy
         if not self._is_leader:
             return
-        self._keys.on_applied(applied.revision)
+        self._proposed_state.on_applied(applied.revision)
         if index >= self._registered_index:
             self._session_count_max = applied.session_count
         if self.revision is None and index >= self._deferred_index:
@@ -140,13 +142,13 @@ class Evaluator:
         self._forget_expired(applied.cluster_time_ms)
 
     def _forget_expired(self, cluster_time_ms: int) -> None:
-        expired = []
-        for session, known in self._sessions.items():
-            if cluster_time_ms - known.used_ms < self._limits.session_idle_ms:
+        expired_ids = []
+        for session_id, session in self._sessions.items():
+            if cluster_time_ms - session.used_ms < self._limits.session_idle_ms:
                 break
-            expired.append(session)
-        for session in expired:
-            del self._sessions[session]
+            expired_ids.append(session_id)
+        for session_id in expired_ids:
+            del self._sessions[session_id]
 
     def learn_sessions(
         self,
@@ -159,24 +161,27 @@ class Evaluator:
         """Record the state of the sessions of applied deferred groups. `highest` is
         `Applied.highest_numbers`."""
         # If a session has several groups in the entry, the last one counts.
-        for session, (user, number) in {
+        last_by_session = {
             group.session: (user, number) for group, user, number in zip(groups, users, highest, strict=True)
-        }.items():
+        }
+        for session, (user, number) in last_by_session.items():
             if self._sessions_in_log.get(session) == index:
                 del self._sessions_in_log[session]
                 if number >= 0 and index > self._evicting_index:
-                    self._sessions[session] = _Session(number, cluster_time_ms, self.policy.owner_of(user))
+                    self._sessions[session] = _KnownSession(
+                        number, cluster_time_ms, self.policy.owner_of(user)
+                    )
 
     # Groups that are about to be proposed.
 
     def begin_turn(self) -> None:
         """Renew the budget for lookups, which keeps many small commands from holding up the event loop."""
-        self._keys.begin_turn()
+        self._proposed_state.begin_turn()
 
     @property
     def has_capacity(self) -> bool:
         """False if further groups should wait for the next turn."""
-        return self._keys.has_capacity
+        return self._proposed_state.has_capacity
 
     def claim_numbers(self, cluster_time_ms: int, group: Group, user: str = "") -> bool:
         """Record a group's sequence numbers as used and return True, if its session certainly exists and none
@@ -189,23 +194,24 @@ class Evaluator:
         """
         if not group.session:
             return True
-        known = self._sessions.pop(group.session, None)
+        session = self._sessions.pop(group.session, None)
         if (
-            known is None
+            session is None
             or not group.sequences
             or Kind.CLOSE in group.kinds
-            or known.user != self.policy.owner_of(user)
+            or session.user != self.policy.owner_of(user)
         ):
             return False
         limits = self._limits
         # Another group may already have acknowledged more results. The session's real window then reaches
         # further than is assumed here, which is safe.
-        highest = max(known.highest, group.first_outstanding - 1)
-        if cluster_time_ms - known.used_ms >= limits.session_idle_ms - limits.session_touch_ms or not are_new(
-            group.sequences, group.first_outstanding, highest, limits
-        ):
+        highest = max(session.highest, group.first_outstanding - 1)
+        may_have_expired = (
+            cluster_time_ms - session.used_ms >= limits.session_idle_ms - limits.session_touch_ms
+        )
+        if may_have_expired or not are_new(group.sequences, group.first_outstanding, highest, limits):
             return False
-        self._sessions[group.session] = _Session(
+        self._sessions[group.session] = _KnownSession(
             max(group.sequences), cluster_time_ms, self.policy.owner_of(user)
         )
         return True
@@ -217,24 +223,24 @@ class Evaluator:
             return None
         if self.policy.enabled and not self._is_permitted(group, user):
             return None
-        write_set = evaluate_group(group, self._keys, self.revision, self.bugs)
+        write_set = evaluate_group(group, self._proposed_state, self.revision, self.bugs)
         if write_set is not None:
             self.revision += revisions_of(write_set)
         return write_set
 
     def _is_permitted(self, group: Group, user: str) -> bool:
         """Return True if the user is certainly authorized for the whole group."""
-        authorizer = Authorizer(self.policy, user, None, self._keys.is_lease_within)
+        authorizer = Authorizer(self.policy, user, None, self._proposed_state.is_lease_within)
         try:
             for command in zip(group.kinds, group.keys, group.requests, strict=True):
                 authorizer.check_command(*command)
         except (Status, *BUGS):  # the error is produced at apply time
             return False
         finally:
-            self._keys.end_lookups()
+            self._proposed_state.end_lookups()
         return True
 
 
 def has_no_key_changes(group: Group) -> bool:
     """Return True if no command of the group can change a key or the revision."""
-    return _KEEP_KEYS.issuperset(group.kinds)
+    return _KINDS_THAT_KEEP_KEYS.issuperset(group.kinds)

@@ -74,7 +74,7 @@ class KeySpace:
 
     def key_values(self, key: bytes, range_end: bytes) -> Iterable[bytes]:
         """Like `versions`, but return serialized KeyValues."""
-        return [version.key_value(found) for found, version in self.versions(key, range_end)]
+        return [version.key_value(found_key) for found_key, version in self.versions(key, range_end)]
 
     def holds(self, compare: Compare) -> bool:
         raise NotImplementedError
@@ -146,13 +146,13 @@ class _Branch:
                 yield_gil()
                 reply = [_EMPTY_HEADER, *self._nested.pop(0).run(keys)]
             elif operation.kind in (PUT, DELETE):
-                rest = _put(operation, keys) if operation.kind == PUT else _delete(operation, keys)
-                reply = [header_only(keys.revision) + rest]
+                after_header = _put(operation, keys) if operation.kind == PUT else _delete(operation, keys)
+                reply = [header_only(keys.revision) + after_header]
             else:
                 reply = keys.read(operation)
             size = sum([len(chunk) for chunk in reply])
-            inner = _RESPONSE_TAGS[operation.kind] + varint(size)
-            fields.append(_RESPONSES + varint(len(inner) + size) + inner)
+            response_start = _RESPONSE_TAGS[operation.kind] + varint(size)
+            fields.append(_RESPONSES + varint(len(response_start) + size) + response_start)
             fields += reply
         return fields
 
@@ -183,9 +183,10 @@ def _check_lease(put: Operation, keys: KeySpace) -> None:
 
 
 def _put(put: Operation, keys: KeySpace) -> bytes:
-    value, lease, fields = put.value, put.lease, b""
+    value, lease = put.value, put.lease
+    fields = b""
     if put.prev_kv or put.ignore_value or put.ignore_lease:
-        for key, previous in keys.versions(put.key, b""):
+        for key, previous in keys.versions(put.key, b""):  # one version, or none
             value = previous.value if put.ignore_value else value
             lease = previous.lease if put.ignore_lease else lease
             fields = _field(_PREV_KV, previous.key_value(key)) if put.prev_kv else b""

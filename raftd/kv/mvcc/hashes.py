@@ -30,8 +30,8 @@ from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION
 
 _BUCKET: Final = b"key"
-_main: Final[Callable[[bytes], bytes]] = itemgetter(slice(0, 8))
-_sub: Final[Callable[[bytes], bytes]] = itemgetter(slice(8, 16))
+_revision_part: Final[Callable[[bytes], bytes]] = itemgetter(slice(0, 8))
+_sub_revision_part: Final[Callable[[bytes], bytes]] = itemgetter(slice(8, 16))
 _COLUMNS_PER_STEP: Final = 16
 """Batches of at most 256 rows that one step reads: about 4 ms."""
 _CHUNK_BYTES: Final = 65_536
@@ -51,9 +51,9 @@ def hash_kv(reader: Reader, revision: int) -> KeyValueHash:
     """Compute HashKV up to `revision`; 0 is the current one. Raises Status: compacted, future revision."""
     history = HistoryHash(revision)
     reader = masked(reader, State.load(reader))
-    while (found := history.step(reader)) is None:
+    while (result := history.step(reader)) is None:
         pass
-    return found
+    return result
 
 
 class HistoryHash:
@@ -64,12 +64,12 @@ class HistoryHash:
         self._state: State | None = None
         """The state that the first step saw."""
         self._checksum = _Checksum()
-        self._replaced = RevisionSet()
+        self._superseded_keys = RevisionSet()
         """Revision keys, up to the compacted revision, of versions that were superseded. Complete once
         `_next_change` is None."""
         self._next_change: bytes | None = None
         self._end_of_changes = b""
-        self._next = b""
+        self._next_to_hash = b""
 
     def step(self, reader: Reader) -> KeyValueHash | None:
         """Read a few thousand rows, and return the hash after the last step. Raises Status if the revision is
@@ -106,37 +106,42 @@ class HistoryHash:
 
     def _follow_changes(self, reader: Reader, start: bytes) -> None:
         assert self._state is not None
-        compacted = revision_key_of(self._state.compacted_revision + 1, 0)
+        compacted_end = revision_key_of(self._state.compacted_revision + 1, 0)
         self._next_change = None
         for revision_keys, rows in _some_columns(reader, start, self._end_of_changes):
-            self._replaced.update(
-                revision_key for revision_key in map(previous_of, rows) if revision_key < compacted
+            self._superseded_keys.update(
+                revision_key for revision_key in map(previous_of, rows) if revision_key < compacted_end
             )
             self._next_change = revision_keys[-1] + b"\0"
 
     def _add_versions(self, reader: Reader) -> bool:
         """Hash the next rows. Return True if there were none left."""
         assert self._state is not None
-        compacted = revision_key_of(max(self._state.compacted_revision, 0) + 1, 0)
-        replaced, checksum, is_done = self._replaced, self._checksum, True
-        for revision_keys, rows in _some_columns(reader, self._next, revision_key_of(self._revision + 1, 0)):
+        compacted_end = revision_key_of(max(self._state.compacted_revision, 0) + 1, 0)
+        superseded = self._superseded_keys
+        checksum = self._checksum
+        is_done = True
+        for revision_keys, rows in _some_columns(
+            reader, self._next_to_hash, revision_key_of(self._revision + 1, 0)
+        ):
             is_done = False
-            self._next = revision_keys[-1] + b"\0"
-            if DELETED not in map(change_of, rows) and replaced.isdisjoint(revision_keys):
+            self._next_to_hash = revision_keys[-1] + b"\0"
+            if DELETED not in map(change_of, rows) and superseded.isdisjoint(revision_keys):
+                # The same bytes as below, joined at once: revision, "_", sub-revision and KeyValue.
                 pieces = [b"_"] * (4 * len(revision_keys))
-                pieces[0::4], pieces[2::4], pieces[3::4] = (
-                    map(_main, revision_keys),
-                    map(_sub, revision_keys),
-                    map(key_value_of, rows),
-                )
+                pieces[0::4] = map(_revision_part, revision_keys)
+                pieces[2::4] = map(_sub_revision_part, revision_keys)
+                pieces[3::4] = map(key_value_of, rows)
                 checksum.add(b"".join(pieces))
                 continue
             for revision_key, row in zip(revision_keys, rows, strict=True):
                 is_delete = change_of(row) == DELETED
-                if revision_key < compacted and (is_delete or revision_key in replaced):
+                if revision_key < compacted_end and (is_delete or revision_key in superseded):
                     continue
                 key_value = b"t" + deleted_key_value(row) if is_delete else key_value_of(row)
-                checksum.add(b"%b_%b%b" % (_main(revision_key), _sub(revision_key), key_value))
+                checksum.add(
+                    b"%b_%b%b" % (_revision_part(revision_key), _sub_revision_part(revision_key), key_value)
+                )
         return is_done
 
 
@@ -191,8 +196,8 @@ def replaced_up_to(reader: Reader, state: State, revision: int) -> RevisionSet:
     replaced = RevisionSet()
     if state.compacted_revision <= 0:
         return replaced
-    compacted = revision_key_of(state.compacted_revision + 1, 0)
+    compacted_end = revision_key_of(state.compacted_revision + 1, 0)
     changes = reader.scan_columns(REVISIONS, _first_change(state), revision_key_of(max(revision, 0) + 1, 0))
     for _, rows in changes:
-        replaced.update([previous for previous in map(previous_of, rows) if previous < compacted])
+        replaced.update([previous for previous in map(previous_of, rows) if previous < compacted_end])
     return replaced

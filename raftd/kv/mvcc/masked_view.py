@@ -27,8 +27,8 @@ from raftd.kv.schema.version_rows import (
 )
 
 ROW_CACHE_SIZE: Final = 4096
-"""The capacity of `MaskedReader._known`. A walk along `history` next asks for the versions of the rows that
-it has just been given."""
+"""The capacity of `MaskedReader._recent_rows`. A walk along `history` next asks for the versions of the rows
+that it has just been given."""
 SKIPPED_ROWS_MAX: Final = 10_000
 """The most rows that are skipped one by one. A position further on is found through the blocks' row
 counts."""
@@ -55,23 +55,19 @@ class MaskedReader:
         self._reader = reader
         self._state = state
         self._revision = revision
-        self._known: dict[bytes, tuple[bytes, KeyRow]] = {}
+        self._recent_rows: dict[bytes, tuple[bytes, KeyRow]] = {}
         """Recently seen rows of `keys`, by the revision keys of their tombstones."""
-        self._reached: tuple[int, bytes] | None = None
+        self._scan_position: tuple[int, bytes] | None = None
         """The last sub-revision that a scan of `revisions` has reached, with its encoded key. A paged scan
         resumes from there."""
 
     @property
     def _deletion(self) -> Tombstone | None:
         """The range tombstone; None once the deletion has finished."""
-        return next(
-            (
-                tombstone
-                for tombstone in map(tombstone_of, self._state.deletions)
-                if tombstone.revision == self._revision
-            ),
-            None,
-        )
+        for tombstone in map(tombstone_of, self._state.deletions):
+            if tombstone.revision == self._revision:
+                return tombstone
+        return None
 
     def get(self, table: str, key: bytes) -> Any:
         if (deletion := self._deletion) is None:
@@ -81,8 +77,8 @@ class MaskedReader:
         if table == HISTORY and deletion.will_write(key[-REVISION_BYTES:]):
             return next((value for _, value in self.scan(HISTORY, key, key + b"\0")), None)
         if table == REVISIONS and deletion.will_write(key):
-            if key in self._known:
-                encoded_key, live = self._known[key]
+            if key in self._recent_rows:
+                encoded_key, live = self._recent_rows[key]
                 return self._tombstone_rows([encoded_key], [live])[0]
             return next((value for _, value in self.scan(REVISIONS, key, key + b"\0")), None)
         if table in (KEYS, LEASE_KEYS):
@@ -139,16 +135,18 @@ class MaskedReader:
     def _scan_revisions(
         self, deletion: Tombstone, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        low, high = (
-            revision_key_of(deletion.revision, deletion.sub),
-            revision_key_of(deletion.revision + 1, 0),
-        )
-        parts = []
-        for first, last in ((b"", low), (high, None)):
-            bounds = max(start, first), last if end is None else end if last is None else min(end, last)
-            parts.append(self._reader.scan(REVISIONS, *bounds, reverse) if is_range(*bounds) else iter(()))
-        between = max(start, low), high if end is None else min(end, high)
-        parts.insert(1, self._new_versions(deletion, *between, reverse) if is_range(*between) else iter(()))
+        """Scan `revisions` in three parts: the stored rows before the deletion's unwritten tombstones, those
+        tombstones, and the stored rows after them."""
+        unwritten_start = revision_key_of(deletion.revision, deletion.sub)
+        unwritten_end = revision_key_of(deletion.revision + 1, 0)
+        before = start, unwritten_start if end is None else min(end, unwritten_start)
+        within = max(start, unwritten_start), unwritten_end if end is None else min(end, unwritten_end)
+        after = max(start, unwritten_end), end
+        parts = [
+            self._reader.scan(REVISIONS, *before, reverse) if is_range(*before) else iter(()),
+            self._new_versions(deletion, *within, reverse) if is_range(*within) else iter(()),
+            self._reader.scan(REVISIONS, *after, reverse) if is_range(*after) else iter(()),
+        ]
         return chain.from_iterable(parts[::-1] if reverse else parts)
 
     def _new_versions(
@@ -166,13 +164,13 @@ class MaskedReader:
                 if revision_key < end:
                     yield revision_key, self._tombstone_rows([encoded_key], [live])[0]
             return
-        sub, low = self._near(deletion, start)
+        sub, low = self._position_before(deletion, start)
         for encoded_keys, key_rows in deletion.pending_columns(self._reader, low, high):
             revision_keys = [revision_key_of(revision, sub + number) for number in range(len(encoded_keys))]
             if revision_keys[0] >= end:
                 return
             if revision_keys[-1] >= start:
-                self._reached = sub, encoded_keys[0]
+                self._scan_position = sub, encoded_keys[0]
                 for revision_key, row in zip(
                     revision_keys, self._tombstone_rows(encoded_keys, key_rows), strict=True
                 ):
@@ -180,21 +178,21 @@ class MaskedReader:
                         yield revision_key, row
             sub += len(encoded_keys)
 
-    def _near(self, deletion: Tombstone, start: bytes) -> tuple[int, bytes]:
+    def _position_before(self, deletion: Tombstone, start: bytes) -> tuple[int, bytes]:
         """Return a sub-revision shortly before `start`, and the encoded key that belongs to it."""
         revision, sub, low, high = deletion.revision, deletion.sub, deletion.start, deletion.end
-        if self._reached is not None:
-            reached_sub, _ = self._reached
+        if self._scan_position is not None:
+            reached_sub, _ = self._scan_position
             if sub <= reached_sub and revision_key_of(revision, reached_sub) <= start:
-                return self._reached
+                return self._scan_position
         _, start_sub = main_and_sub(start[:REVISION_BYTES])
-        passed = start_sub - sub
-        if passed < SKIPPED_ROWS_MAX or not isinstance(self._reader, BlockReader):
+        rows_to_skip = start_sub - sub
+        if rows_to_skip < SKIPPED_ROWS_MAX or not isinstance(self._reader, BlockReader):
             return sub, low
-        starts = [low, *self._reader.block_starts(KEYS, low, high)]
+        block_starts = [low, *self._reader.block_starts(KEYS, low, high)]
         count_before = partial(deletion.count_pending, self._reader, low)
-        nearest = starts[bisect_right(starts, passed, key=count_before) - 1]
-        return sub + count_before(nearest), nearest
+        nearest_start = block_starts[bisect_right(block_starts, rows_to_skip, key=count_before) - 1]
+        return sub + count_before(nearest_start), nearest_start
 
     def _anchors(
         self, deletion: Tombstone, start: bytes, end: bytes | None, reverse: bool
@@ -211,9 +209,9 @@ class MaskedReader:
         for number, (encoded_key, live) in zip(subs, rows, strict=False):
             revision_key = revision_key_of(revision, number)
             if start <= encoded_key + revision_key and (end is None or encoded_key + revision_key < end):
-                if len(self._known) >= ROW_CACHE_SIZE:
-                    self._known.clear()
-                self._known[revision_key] = encoded_key, live
+                if len(self._recent_rows) >= ROW_CACHE_SIZE:
+                    self._recent_rows.clear()
+                self._recent_rows[revision_key] = encoded_key, live
                 yield encoded_key + revision_key, ()
 
 

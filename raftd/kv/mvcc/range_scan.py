@@ -56,15 +56,15 @@ class _Changes(NamedTuple):
     """How many more keys the range has now."""
 
 
-_UNCHANGED: Final = _Changes({}, 0)
+_UNCHANGED: Final = _Changes(old_revision_keys={}, growth=0)
 
 
 class _ScanBudget:
     """Decides whether scanning the store's changes is cheaper than reading the history of a range's keys."""
 
     def __init__(self, view: View, keys: KeyRange) -> None:
-        live = key_encoding.count(view.reader, *keys, view.has_links)
-        self._rows = CHANGES_MAX if live is None else live + 1
+        live_count = key_encoding.count(view.reader, *keys, view.has_links)
+        self._rows = CHANGES_MAX if live_count is None else live_count + 1
         """The range's rows in `keys` and `history`, as far as they have been counted."""
         self._anchors = key_encoding.walk(view.reader, key_encoding.HISTORY, *keys)
 
@@ -72,7 +72,8 @@ class _ScanBudget:
         """A range may have few keys but a long history, which is counted only as far as necessary."""
         if changes > CHANGES_MAX:
             return False
-        missing_rows = -(-changes // CHANGES_PER_ROW) - self._rows
+        needed_rows = (changes + CHANGES_PER_ROW - 1) // CHANGES_PER_ROW
+        missing_rows = needed_rows - self._rows
         if missing_rows > 0:
             self._rows += len(list(islice(self._anchors, missing_rows)))
         return changes <= CHANGES_PER_ROW * self._rows
@@ -107,14 +108,14 @@ class RangeScan:
         self._changes = _UNCHANGED
         """What the strategy CORRECTED undoes."""
         self._strategy = _Strategy.CURRENT if revision == view.revision else self._plan_past_scan(is_page)
-        self._single = list(self._rows()) if self._keys is None else []
+        self._single_key_rows = list(self._rows()) if self._keys is None else []
         """The row of a single-key range, if the key exists."""
 
     def _plan_past_scan(self, is_page: bool) -> _Strategy:
         """Choose the strategy for a past revision, and gather what it needs."""
         if self._keys is None:
             return _Strategy.ALL_VERSIONS
-        self._known_count = self._count_from_before(self._keys)
+        self._known_count = self._count_from_cache(self._keys)
         if is_page and self._known_count is not None:
             return _Strategy.ALL_VERSIONS  # a page needs the history of only a few keys
         changes = self._changes_since(self._keys)
@@ -125,7 +126,7 @@ class RangeScan:
 
     def count(self) -> int:
         if self._keys is None:
-            return len(self._single)
+            return len(self._single_key_rows)
         total = self._known_count
         if total is None and self._strategy is not _Strategy.ALL_VERSIONS:
             total = key_encoding.count(self._view.reader, *self._keys, self._view.has_links)
@@ -140,7 +141,7 @@ class RangeScan:
     def rows(self, backwards: bool = False) -> Iterator[Row]:
         """Yield the rows in ascending or descending key order."""
         if self._keys is None:
-            return iter(self._single)
+            return iter(self._single_key_rows)
         if backwards:
             if self._strategy is _Strategy.CURRENT and self._are_short():
                 return key_encoding.walk_back(self._view.reader, *self._keys)
@@ -158,81 +159,82 @@ class RangeScan:
         return self._rows_at(self._view.revision_keys(self._key, self._range_end, self._revision))
 
     def _is_correctable(self) -> bool:
-        """Only the encodings of short keys sort like the keys, which `_corrected` relies on."""
+        """Only the encodings of short keys sort like the keys, which `_corrected_columns` relies on."""
         return self._strategy is _Strategy.CORRECTED and self._are_short()
 
     def columns(self) -> Iterator[Columns]:
         """Like `rows`, in batches."""
         if self._keys is not None and self._strategy is _Strategy.CURRENT:
             return key_encoding.columns(self._view.reader, *self._keys, self._view.has_links)
-        return self._corrected() if self._is_correctable() else in_columns(self.rows())
+        return self._corrected_columns() if self._is_correctable() else in_columns(self.rows())
 
-    def _corrected(self) -> Iterator[Columns]:
+    def _corrected_columns(self) -> Iterator[Columns]:
         """Yield the current rows, with the changed ones replaced by their old versions. Most batches contain
         no changed row."""
         assert self._keys is not None
         old_revision_keys = self._changes.old_revision_keys
-        existed = sorted([key for key, old in old_revision_keys.items() if old != NO_REVISION_KEY])
-        merged = 0
+        old_keys = sorted([key for key, old in old_revision_keys.items() if old != NO_REVISION_KEY])
+        merged_count = 0
         for encoded_keys, key_rows in key_encoding.columns(self._view.reader, *self._keys, has_links=False):
             keys = key_encoding.short_keys(encoded_keys)
-            up_to = bisect_right(existed, keys[-1], merged)
-            if up_to == merged and old_revision_keys.keys().isdisjoint(keys):
+            merge_end = bisect_right(old_keys, keys[-1], merged_count)
+            if merge_end == merged_count and old_revision_keys.keys().isdisjoint(keys):
                 yield encoded_keys, key_rows
             else:
                 is_unchanged = [key not in old_revision_keys for key in keys]
                 unchanged = compress(zip(encoded_keys, key_rows, strict=True), is_unchanged)
-                yield from in_columns(merge(unchanged, self._old_rows(existed[merged:up_to])))
-            merged = up_to
-        yield from in_columns(self._old_rows(existed[merged:]))
+                yield from in_columns(merge(unchanged, self._old_rows(old_keys[merged_count:merge_end])))
+            merged_count = merge_end
+        yield from in_columns(self._old_rows(old_keys[merged_count:]))
 
     def _old_rows(self, changed_keys: Sequence[bytes]) -> Iterator[Row]:
         return self._rows_at(map(self._changes.old_revision_keys.__getitem__, changed_keys))
 
-    def _count_from_before(self, keys: KeyRange) -> int | None:
+    def _count_from_cache(self, keys: KeyRange) -> int | None:
         """Derive the count from the cached count of a range that started shortly before, if there is one."""
         if keys.end is not None and keys.end <= keys.start:
             return 0
-        known = self._counts.find(self._revision, keys.end)
-        if known is None:
+        cached = self._counts.find(self._revision, keys.end)
+        if cached is None:
             return None
-        start, count = known
+        start, count = cached
         if start > keys.start:
             return None
         if start == keys.start:
             return count
-        between = self._view.revision_keys(start, keys.start, self._revision)
-        passed = sum(1 for _ in islice(between, SKIPPED_KEYS_MAX))
-        return count - passed if passed < SKIPPED_KEYS_MAX else None
+        skipped_versions = self._view.revision_keys(start, keys.start, self._revision)
+        skipped_count = sum(1 for _ in islice(skipped_versions, SKIPPED_KEYS_MAX))
+        return count - skipped_count if skipped_count < SKIPPED_KEYS_MAX else None
 
     def by_revision(self, limit: int, newest_first: bool) -> list[Row] | None:
         """Return the `limit` most or least recently modified rows, in that order, with ties in key order.
         Return None if they are not found among the changes that are searched."""
         if self._revision != self._view.revision:
             return None
-        found: list[Row] = []
+        rows: list[Row] = []
         same_revision: list[tuple[bytes, Row]] = []
-        main = 0
+        current_revision = 0
         searched_max = min(SEARCHED_CHANGES_MAX, self.count())  # beyond that, sorting all keys is as fast
         changes = self._view.reader.scan(REVISIONS, b"", None, newest_first)
         for number, (revision_key, version) in enumerate(changes):
             if number == searched_max:
                 return None
-            version_main, _ = main_and_sub(revision_key)
-            if version_main != main:
-                main = version_main
-                found += [row for _, row in sorted(same_revision)]
+            version_revision, _ = main_and_sub(revision_key)
+            if version_revision != current_revision:
+                current_revision = version_revision
+                rows += [row for _, row in sorted(same_revision)]
                 same_revision = []
-                if len(found) >= limit:
-                    return found[:limit]
+                if len(rows) >= limit:
+                    return rows[:limit]
             key = key_of(version)
-            if key == self._key if self._keys is None else self._keys.holds(key):
+            is_in_range = key == self._key if self._keys is None else self._keys.holds(key)
+            if is_in_range:
                 same_revision += [
                     (key, (row, live))
                     for row, live in self._view.live(key, b"")
                     if live_revision_key(live) == revision_key
                 ]
-        return found + [row for _, row in sorted(same_revision)]
+        return rows + [row for _, row in sorted(same_revision)]
 
     def _changes_since(self, keys: KeyRange) -> _Changes | None:
         """Return what has happened to the range since the revision. Return None if the store has had so many
@@ -254,7 +256,10 @@ class RangeScan:
                 if start <= key and (end is None or key < end):
                     previous = previous_of(version)
                     old_revision_keys.setdefault(key, previous)
-                    growth += (previous == NO_REVISION_KEY) - (change_of(version) == DELETED)
+                    if previous == NO_REVISION_KEY:
+                        growth += 1
+                    if change_of(version) == DELETED:
+                        growth -= 1
         return _Changes(old_revision_keys, growth)
 
     def _rows_at(self, revision_keys: Iterator[bytes]) -> Iterator[Row]:
@@ -266,5 +271,5 @@ class RangeScan:
                 assert encoded_key is not None, (
                     f"table {REVISIONS} has a key without a path at {revision_key.hex()}"
                 )
-                main, sub = main_and_sub(revision_key)
-                yield encoded_key, (kv.create_revision, main, sub, kv.version, kv.lease)
+                revision, sub = main_and_sub(revision_key)
+                yield encoded_key, (kv.create_revision, revision, sub, kv.version, kv.lease)

@@ -1,6 +1,9 @@
 """Range tombstones: which rows a lazy deletion has yet to remove, and where new rows are staged meanwhile.
 
 `raftd.kv.mvcc.lazy_delete` removes the rows; `raftd.kv.mvcc.masked_view` hides them until then.
+
+A *pending* row is one that the deletion has yet to remove. A write to its key cannot replace it, and is
+*staged* instead: stored under the deletion's `staging_prefix`.
 """
 
 from abc import ABC, abstractmethod
@@ -104,9 +107,8 @@ class Tombstone(ABC):
     ) -> Iterator[tuple[bytes, Any]]:
         lease = lease_of(start)
         if end is not None and lease_of(end) == lease:
-            if (
-                encoded_key_of(start) >= STAGING_START
-            ):  # the reader of a later deletion is scanning its staged rows
+            if encoded_key_of(start) >= STAGING_START:
+                # The reader of a later deletion is scanning its staged rows.
                 return reader.scan(LEASE_KEYS, start, end, reverse)
             return self._scan_lease(reader, lease, encoded_key_of(start), encoded_key_of(end), reverse)
         rows = []
@@ -153,7 +155,7 @@ class RangeTombstone(Tombstone):
     ) -> Iterator[tuple[bytes, Any]]:
         pieces = self._pieces(start, end)
         return chain.from_iterable(
-            _without(prefix, reader.scan(KEYS, *bounds, reverse))
+            _strip_prefix(prefix, reader.scan(KEYS, *bounds, reverse))
             for prefix, bounds in (reversed(pieces) if reverse else pieces)
         )
 
@@ -172,7 +174,7 @@ class RangeTombstone(Tombstone):
         return (
             (lease + row, value)
             for prefix, (low, high) in (reversed(pieces) if reverse else pieces)
-            for row, value in _without(
+            for row, value in _strip_prefix(
                 lease + prefix, reader.scan(LEASE_KEYS, lease + low, lease + high, reverse)
             )
         )
@@ -234,11 +236,11 @@ class LeaseTombstone(Tombstone):
         are_pending = list(map(self._is_pending, values))
         if not any(are_pending):
             return values
-        written = iter(
+        staged_values = iter(
             reader.get_all(KEYS, [self.staging_prefix + key for key in compress(keys, are_pending)])
         )
         return [
-            next(written) if is_pending else value
+            next(staged_values) if is_pending else value
             for is_pending, value in zip(are_pending, values, strict=True)
         ]
 
@@ -253,28 +255,28 @@ class LeaseTombstone(Tombstone):
         self, reader: Reader, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
         unstaged_rows = reader.scan(KEYS, start, _before_staging(start, end), reverse)
-        remaining = ((key, live) for key, live in unstaged_rows if not self._is_pending(live))
-        written = self._staged_bounds(start, end)
-        if written is None:
-            return remaining
-        staged = _without(self.staging_prefix, reader.scan(KEYS, *written, reverse))
-        return merge(remaining, staged, key=itemgetter(0), reverse=reverse)
+        remaining_rows = ((key, live) for key, live in unstaged_rows if not self._is_pending(live))
+        staged_bounds = self._staged_bounds(start, end)
+        if staged_bounds is None:
+            return remaining_rows
+        staged_rows = _strip_prefix(self.staging_prefix, reader.scan(KEYS, *staged_bounds, reverse))
+        return merge(remaining_rows, staged_rows, key=itemgetter(0), reverse=reverse)
 
     def columns_of_keys(self, reader: Reader, start: bytes, end: bytes | None) -> Columns:
-        written = self._staged_bounds(start, end)
-        if written is not None and next(reader.scan(KEYS, *written), None) is not None:
+        staged_bounds = self._staged_bounds(start, end)
+        if staged_bounds is not None and next(reader.scan(KEYS, *staged_bounds), None) is not None:
             yield from in_columns(self.scan_keys(reader, start, end, reverse=False))
             return
         for keys, values in reader.scan_columns(KEYS, start, _before_staging(start, end)):
-            remaining = [not self._is_pending(value) for value in values]
-            if any(remaining):
-                yield list(compress(keys, remaining)), list(compress(values, remaining))
+            are_remaining = [not self._is_pending(value) for value in values]
+            if any(are_remaining):
+                yield list(compress(keys, are_remaining)), list(compress(values, are_remaining))
 
     def count_keys(self, reader: Reader, start: bytes, end: bytes | None) -> int:
         count = reader.count_between(KEYS, start, _before_staging(start, end))
-        if (written := self._staged_bounds(start, end)) is not None:
-            low, high = (bound.removeprefix(self.staging_prefix) for bound in written)
-            count += reader.count_between(KEYS, *written) - self.count_pending(reader, low, high)
+        if (staged_bounds := self._staged_bounds(start, end)) is not None:
+            low, high = (bound.removeprefix(self.staging_prefix) for bound in staged_bounds)
+            count += reader.count_between(KEYS, *staged_bounds) - self.count_pending(reader, low, high)
         return count
 
     def _scan_lease(
@@ -283,13 +285,15 @@ class LeaseTombstone(Tombstone):
         unstaged_rows = reader.scan(LEASE_KEYS, lease + start, lease + min(end, STAGING_START), reverse)
         if lease == self._lease:
             unstaged_rows = ((key, value) for key, value in unstaged_rows if not self._detaches(reader, key))
-        written = self._staged_bounds(start, end)
-        if written is None:
+        staged_bounds = self._staged_bounds(start, end)
+        if staged_bounds is None:
             return unstaged_rows
-        low, high = written
-        staged = reader.scan(LEASE_KEYS, lease + low, lease + high, reverse)
-        unstaged = ((lease + row, value) for row, value in _without(lease + self.staging_prefix, staged))
-        return merge(unstaged_rows, unstaged, reverse=reverse)
+        low, high = staged_bounds
+        prefixed_rows = reader.scan(LEASE_KEYS, lease + low, lease + high, reverse)
+        staged_rows = (
+            (lease + row, value) for row, value in _strip_prefix(lease + self.staging_prefix, prefixed_rows)
+        )
+        return merge(unstaged_rows, staged_rows, reverse=reverse)
 
     def _detaches(self, reader: Reader, key: bytes) -> bool:
         return lease_of(key) == self._lease and self._is_pending(reader.get(KEYS, encoded_key_of(key)))
@@ -307,7 +311,8 @@ class LeaseTombstone(Tombstone):
 
     def _staged_bounds(self, start: bytes, end: bytes | None) -> tuple[bytes, bytes] | None:
         """Return the bounds of the staged rows for this range; None if there can be none."""
-        low, high = max(start, self.start), self.end if end is None else min(end, self.end)
+        low = max(start, self.start)
+        high = self.end if end is None else min(end, self.end)
         return (self.staging_prefix + low, self.staging_prefix + high) if is_range(low, high) else None
 
 
@@ -324,8 +329,10 @@ def is_range(start: bytes, end: bytes | None) -> bool:
 def _before_staging(start: bytes, end: bytes | None) -> bytes | None:
     """Clamp `end` to the unstaged rows, unless the reader of a later deletion is scanning that deletion's
     staged rows."""
-    return end if start >= STAGING_START else STAGING_START if end is None else min(end, STAGING_START)
+    if start >= STAGING_START:
+        return end
+    return STAGING_START if end is None else min(end, STAGING_START)
 
 
-def _without(prefix: bytes, rows: Iterator[tuple[bytes, Any]]) -> Iterator[tuple[bytes, Any]]:
+def _strip_prefix(prefix: bytes, rows: Iterator[tuple[bytes, Any]]) -> Iterator[tuple[bytes, Any]]:
     return ((key.removeprefix(prefix), value) for key, value in rows) if prefix else rows

@@ -103,8 +103,8 @@ def _anchor_revision_key(anchor: tuple[bytes, object]) -> bytes:
     return key[-REVISION_BYTES:]
 
 
-def _is_delete(found: tuple[bytes, bytes]) -> bool:
-    _, row = found
+def _is_delete(version: tuple[bytes, bytes]) -> bool:
+    _, row = version
     return bool(change_of(row) == DELETED)
 
 
@@ -168,18 +168,20 @@ class View:
 
     def get(self, key: bytes) -> kv_pb2.KeyValue | None:
         """Return the live version of `key`."""
-        for _, live in self._live_row(key):
-            return parsed(self._version(live_revision_key(live)))
-        return None
+        row = next(self._live_row(key), None)
+        if row is None:
+            return None
+        _, key_row = row
+        return parsed(self._version_row(live_revision_key(key_row)))
 
     def get_all(self, keys: Sequence[bytes]) -> list[bytes]:
         """Return the live version of each key, encoded as by `in_reply`; b"" for a missing key."""
-        rows = [key_encoding.find(self.reader, key) for key in keys]
-        known = [row for row in rows if row is not None]
-        found = zip(known, self.reader.get_all(KEYS, known), strict=True)
-        key_rows = {row: live for row, live in found if live is not None}
+        encoded_keys = [key_encoding.find(self.reader, key) for key in keys]
+        encodable = [encoded for encoded in encoded_keys if encoded is not None]
+        lookups = zip(encodable, self.reader.get_all(KEYS, encodable), strict=True)
+        key_rows = {encoded: live for encoded, live in lookups if live is not None}
         versions = dict(zip(key_rows, self.in_reply(list(key_rows.values())), strict=True))
-        return [b"" if row is None else versions.get(row, b"") for row in rows]
+        return [b"" if encoded is None else versions.get(encoded, b"") for encoded in encoded_keys]
 
     def key_values(self, key: bytes, range_end: bytes) -> Iterator[kv_pb2.KeyValue]:
         """Yield the live versions of the range, in key order."""
@@ -214,12 +216,12 @@ class View:
     def in_reply(self, key_rows: Sequence[KeyRow]) -> list[bytes]:
         """Return the versions that these rows of `keys` refer to, as elements of `RangeResponse.kvs`."""
         return (
-            self._in_reply(key_rows)
+            self._read_in_reply(key_rows)
             if self._version_cache is None
-            else self._version_cache.get_all(key_rows, self._in_reply)
+            else self._version_cache.get_all(key_rows, self._read_in_reply)
         )
 
-    def _in_reply(self, key_rows: Sequence[KeyRow]) -> list[bytes]:
+    def _read_in_reply(self, key_rows: Sequence[KeyRow]) -> list[bytes]:
         return in_reply(self.versions(live_revision_keys(key_rows)))
 
     def _rows_at(self, revision_keys: Sequence[bytes]) -> list[bytes]:
@@ -271,7 +273,9 @@ class View:
         if revision == self.revision:
             return map(live_revision_key, map(_key_row_of, self.live(key, range_end)))
         keys = interval(key, range_end)
-        return self._version_of(key, revision) if keys is None else self._versions(keys, revision)
+        return (
+            self._revision_key_at(key, revision) if keys is None else self._revision_keys_at(keys, revision)
+        )
 
     def _live_row(self, key: bytes) -> Iterator[tuple[bytes, KeyRow]]:
         encoded_key = key_encoding.find(self.reader, key)
@@ -279,36 +283,42 @@ class View:
         if encoded_key is not None and live is not None:
             yield encoded_key, live
 
-    def _version_of(self, key: bytes, revision: int) -> Iterator[bytes]:
+    def _revision_key_at(self, key: bytes, revision: int) -> Iterator[bytes]:
+        """Yield the revision key of the version that `key` had at `revision`, if it had one."""
         encoded_key = key_encoding.find(self.reader, key)
         if encoded_key is None:
             return
-        past = revision_key_of(revision + 1, 0)
+        first_too_new = revision_key_of(revision + 1, 0)
         live = self.reader.get(KEYS, encoded_key)
         revision_key = NO_REVISION_KEY if live is None else live_revision_key(live)
-        if live is None or revision_key >= past:
-            newer = next(self.reader.scan(HISTORY, encoded_key + past, encoded_key + _END_OF_HISTORY), None)
-            if newer is not None:
-                revision_key = _anchor_revision_key(newer)
-        revision_key = self.version_before(revision_key, past)
+        if live is None or revision_key >= first_too_new:
+            newer_anchor = next(
+                self.reader.scan(HISTORY, encoded_key + first_too_new, encoded_key + _END_OF_HISTORY), None
+            )
+            if newer_anchor is not None:
+                revision_key = _anchor_revision_key(newer_anchor)
+        revision_key = self.version_before(revision_key, first_too_new)
         if revision_key != NO_REVISION_KEY:
             yield revision_key
 
-    def _versions(self, keys: KeyRange, revision: int) -> Iterator[bytes]:
-        past = revision_key_of(revision + 1, 0)
-        current = b""
+    def _revision_keys_at(self, keys: KeyRange, revision: int) -> Iterator[bytes]:
+        """Like `_revision_key_at`, for each key of a range."""
+        first_too_new = revision_key_of(revision + 1, 0)
+        current_key = b""
+        # Where the walk back begins for the current key: at its first anchor that is too new, or else at its
+        # live version.
         revision_key, is_anchor = NO_REVISION_KEY, False
         for row, live, table in key_encoding.walk_both(self.reader, keys.start, keys.end):
             encoded_key = row if table == KEYS else row[:-REVISION_BYTES]
-            if encoded_key != current:
-                if (revision_key := self.version_before(revision_key, past)) != NO_REVISION_KEY:
+            if encoded_key != current_key:
+                if (revision_key := self.version_before(revision_key, first_too_new)) != NO_REVISION_KEY:
                     yield revision_key
-                current, revision_key, is_anchor = encoded_key, NO_REVISION_KEY, False
+                current_key, revision_key, is_anchor = encoded_key, NO_REVISION_KEY, False
             if table == KEYS:
                 revision_key = live_revision_key(live)
-            elif not is_anchor and row[-REVISION_BYTES:] >= past:
+            elif not is_anchor and row[-REVISION_BYTES:] >= first_too_new:
                 revision_key, is_anchor = row[-REVISION_BYTES:], True
-        if (revision_key := self.version_before(revision_key, past)) != NO_REVISION_KEY:
+        if (revision_key := self.version_before(revision_key, first_too_new)) != NO_REVISION_KEY:
             yield revision_key
 
     def versions_of(self, key: bytes, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -319,18 +329,18 @@ class View:
             return
         anchors = self.reader.scan(HISTORY, encoded_key + start, encoded_key + _END_OF_HISTORY)
         live = self.reader.get(KEYS, encoded_key)
-        newest = () if live is None else (live_revision_key(live),)
-        for revision_key in chain(map(_anchor_revision_key, anchors), newest):
+        live_version = () if live is None else (live_revision_key(live),)
+        for revision_key in chain(map(_anchor_revision_key, anchors), live_version):
             # Walk back to the previous anchor, or to the key's creation.
             rows: list[tuple[bytes, bytes]] = []
             while revision_key >= start and (row := self.reader.get(REVISIONS, revision_key)) is not None:
                 rows.append((revision_key, row))
                 revision_key = previous_of(row)
-            for found_key, found in reversed(rows):
-                if found_key >= end:
+            for version_key, version_row in reversed(rows):
+                if version_key >= end:
                     return
-                yield found_key, found
-                start = found_key + b"\0"
+                yield version_key, version_row
+                start = version_key + b"\0"
 
     def versions_in(
         self, ranges: Iterable[KeyRange], start: bytes, end: bytes, lookups_max: int
@@ -339,28 +349,34 @@ class View:
         order. Return None if finding them takes more than `lookups_max` lookups. `start` must not be
         compacted."""
         # Each version is live, has an anchor, or can be reached through the predecessors of such a version.
-        heads: list[bytes] = []
+        chain_heads: list[bytes] = []
         for keys in ranges:
             lookups_max -= 1
             for row, live, table in key_encoding.walk_both(self.reader, keys.start, keys.end):
                 revision_key = live_revision_key(live) if table == KEYS else row[-REVISION_BYTES:]
                 lookups_max -= 1
                 if revision_key >= start:
-                    heads.append(revision_key)
+                    chain_heads.append(revision_key)
                     lookups_max -= 1 if table == KEYS else ANCHOR_INTERVAL
                 if lookups_max < 0:
                     return None
-        found: set[bytes] = set()
-        for head in heads:
+        revision_keys: set[bytes] = set()
+        for head in chain_heads:
             revision_key = head
-            while revision_key >= start and revision_key != NO_REVISION_KEY and revision_key not in found:
-                found.add(revision_key)
-                version = self._version(revision_key)
+            while (
+                revision_key >= start
+                and revision_key != NO_REVISION_KEY
+                and revision_key not in revision_keys
+            ):
+                revision_keys.add(revision_key)
+                version = self._version_row(revision_key)
                 lookups_max -= len(version) // BYTES_PER_LOOKUP
                 if lookups_max < 0:
                     return None
                 revision_key = previous_of(version)
-        return self._rows_one_by_one(sorted([revision_key for revision_key in found if revision_key < end]))
+        return self._rows_one_by_one(
+            sorted([revision_key for revision_key in revision_keys if revision_key < end])
+        )
 
     def deletes_of(self, keys: KeyRange, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:
         """Return the tombstone rows of these keys with start ≤ revision key < end. Return None if there may
@@ -369,7 +385,9 @@ class View:
         if len(anchors) > SEARCHED_ANCHORS_MAX:
             return None
         revision_keys = sorted(anchor[-REVISION_BYTES:] for anchor, _ in anchors)
-        rows = self._rows_one_by_one([found for found in revision_keys if start <= found < end])
+        rows = self._rows_one_by_one(
+            [revision_key for revision_key in revision_keys if start <= revision_key < end]
+        )
         return filter(_is_delete, rows)
 
     def _rows_one_by_one(self, revision_keys: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
@@ -379,14 +397,14 @@ class View:
             if row is not None:
                 yield revision_key, row
 
-    def version_before(self, revision_key: bytes, past: bytes) -> bytes:
-        """Follow predecessors from a version to the first one that is older than `past`. Return its revision
-        key, or NO_REVISION_KEY."""
-        while revision_key >= past:
-            revision_key = previous_of(self._version(revision_key))
+    def version_before(self, revision_key: bytes, first_too_new: bytes) -> bytes:
+        """Follow predecessors from a version to the first one that is older than `first_too_new`. Return its
+        revision key, or NO_REVISION_KEY."""
+        while revision_key >= first_too_new:
+            revision_key = previous_of(self._version_row(revision_key))
         return revision_key
 
-    def _version(self, revision_key: bytes) -> bytes:
+    def _version_row(self, revision_key: bytes) -> bytes:
         row: bytes | None = self.reader.get(REVISIONS, revision_key)
         assert row is not None, f"table {REVISIONS} lacks {revision_key.hex()}"
         return row
@@ -434,7 +452,7 @@ class View:
     def key_of(self, encoded_key: bytes, live: KeyRow) -> bytes:
         """Decode the key of a row of `keys`."""
         key = key_encoding.short_key(encoded_key)
-        return key_of(self._version(live_revision_key(live))) if key is None else key
+        return key_of(self._version_row(live_revision_key(live))) if key is None else key
 
 
 class MvccStore(View):
@@ -445,14 +463,15 @@ class MvccStore(View):
         self._tables = transaction
         """The unmasked tables, which include the pending rows of lazy deletions."""
         self._transaction = masked_transaction(transaction, state)
-        self._changes = 0
+        self._change_count = 0
+        """The changes of the current write transaction; also its next sub-revision."""
         self._new_versions: list[dict[bytes, bytes]] = []
         self._version_count = 0
         self.deleted: KeyRange | None = None
         """The key range of this entry's lazy deletion."""
         self.missed_deletes = False
         """True if a write set deleted a key that does not exist on this replica."""
-        self._ended_versions = 0
+        self._finished_version_batches = 0
         """The number of elements of `_new_versions` that belong to finished write transactions."""
 
     @property
@@ -463,42 +482,42 @@ class MvccStore(View):
     @property
     def revision(self) -> int:
         """The revision at which reads see the current write transaction's own changes."""
-        return self._state.revision + (1 if self._changes else 0)
+        return self._state.revision + (1 if self._change_count else 0)
 
     @property
     def has_changes(self) -> bool:
-        return self._changes > 0
+        return self._change_count > 0
 
     def forget_changes(self) -> None:
         """Reset the bookkeeping after the current write transaction has been rolled back."""
-        self._changes = 0
+        self._change_count = 0
         self.deleted = None
-        del self._new_versions[self._ended_versions :]
+        del self._new_versions[self._finished_version_batches :]
 
     def end(self) -> None:
         """End a write transaction. If it changed anything, its revision becomes the current one."""
-        if self._changes:
+        if self._change_count:
             self._state.revision += 1
-            self._changes = 0
-            self._ended_versions = len(self._new_versions)
+            self._change_count = 0
+            self._finished_version_batches = len(self._new_versions)
 
     def write_batch(self, batch: WriteBatch) -> None:
         """Write the write sets of whole commands, and advance the revision."""
-        assert not self._changes
+        assert not self._change_count
         self._write(batch.keys, batch.values, batch.leases, batch.positions)
         self._state.revision += batch.revisions
-        self._ended_versions = len(self._new_versions)
+        self._finished_version_batches = len(self._new_versions)
 
     def write_in_revision(self, changes: Sequence[Change]) -> None:
         """Write changes of the current command, at its next sub-revisions."""
-        positions = [(change.revision, sub) for sub, change in enumerate(changes, self._changes)]
+        positions = [(change.revision, sub) for sub, change in enumerate(changes, self._change_count)]
         self._write(
             [change.key for change in changes],
             [change.value for change in changes],
             [change.lease for change in changes],
             positions,
         )
-        self._changes += len(changes)
+        self._change_count += len(changes)
 
     def _write(
         self,
@@ -522,39 +541,45 @@ class MvccStore(View):
         key_rows = self._transaction.get_all(KEYS, encoded_keys)
         if None in key_rows:
             self.missed_deletes = True
-            found = [live is not None for live in key_rows]
-            keys, positions = list(compress(keys, found)), list(compress(positions, found))
-            encoded_keys, key_rows = list(compress(encoded_keys, found)), list(compress(key_rows, found))
+            exists = [live is not None for live in key_rows]
+            keys, positions = list(compress(keys, exists)), list(compress(positions, exists))
+            encoded_keys, key_rows = list(compress(encoded_keys, exists)), list(compress(key_rows, exists))
         self._insert_versions(delete_live(self._transaction, encoded_keys, key_rows, keys, positions))
 
     def _write_puts(
         self, keys: list[bytes], values: list[bytes], leases: list[int], positions: list[tuple[int, int]]
     ) -> None:
         transaction = self._transaction
-        rows = key_encoding.encode_keys(transaction, keys, self._state)
-        live = dict(zip(rows, transaction.get_all(KEYS, rows), strict=True))
-        created = [row for row, before in live.items() if before is None]
+        encoded_keys = key_encoding.encode_keys(transaction, keys, self._state)
+        key_rows = dict(zip(encoded_keys, transaction.get_all(KEYS, encoded_keys), strict=True))
+        new_keys = [encoded_key for encoded_key, key_row in key_rows.items() if key_row is None]
         versions: dict[bytes, bytes] = {}
         anchors: dict[bytes, tuple[()]] = {}
-        for row, key, value, lease, (revision, sub) in zip(
-            rows, keys, values, leases, positions, strict=True
+        for encoded_key, key, value, lease, (revision, sub) in zip(
+            encoded_keys, keys, values, leases, positions, strict=True
         ):
-            # `live` is updated as we go, because a key may be put twice.
-            create_revision, old_revision, old_sub, version, old_lease = live[row] or (revision, 0, 0, 0, 0)
-            live[row] = (create_revision, revision, sub, version + 1, lease)
+            # `key_rows` is updated as we go, because a key may be put twice.
+            create_revision, old_revision, old_sub, version, old_lease = key_rows[encoded_key] or (
+                revision,
+                0,
+                0,
+                0,
+                0,
+            )
+            key_rows[encoded_key] = (create_revision, revision, sub, version + 1, lease)
             revision_key, previous = revision_key_of(revision, sub), revision_key_of(old_revision, old_sub)
             versions[revision_key] = put_row(
                 previous, key, value, create_revision, revision, version + 1, lease
             )
             if (version + 1) % ANCHOR_INTERVAL == 0:
-                anchors[row + revision_key] = ()
+                anchors[encoded_key + revision_key] = ()
             if old_lease and old_lease != lease:
-                detach(transaction, old_lease, row)
+                detach(transaction, old_lease, encoded_key)
             if lease and old_lease != lease:
-                attach(transaction, lease, row)
-        if created:
-            transaction.insert_all(KEYS, {row: live.pop(row) for row in created})
-        transaction.put_all(KEYS, live)
+                attach(transaction, lease, encoded_key)
+        if new_keys:
+            transaction.insert_all(KEYS, {encoded_key: key_rows.pop(encoded_key) for encoded_key in new_keys})
+        transaction.put_all(KEYS, key_rows)
         self._insert_versions(versions)
         transaction.insert_all(HISTORY, anchors)
 
@@ -570,33 +595,35 @@ class MvccStore(View):
         """Delete every live key of the range, in order, each at its own sub-revision, and return their
         number. More than `eager_max` keys are deleted lazily; nothing else may then be written at this
         revision."""
-        before = self._changes
+        changes_before = self._change_count
         keys = interval(key, range_end)
-        found = self._live_columns(key, range_end)
+        live_columns = self._live_columns(key, range_end)
         rows_max = DELETE_BATCH_KEYS if eager_max == math.inf else int(eager_max) + 1
-        encoded_keys, key_rows = next_rows(found, rows_max)
+        encoded_keys, key_rows = next_rows(live_columns, rows_max)
         if keys is not None and len(encoded_keys) > eager_max and self.are_short(keys):
             count = self._transaction.count_between(KEYS, *key_encoding.bounds(*keys))
             return self._delete_lazily(keys, count)
         while encoded_keys:
             self._delete(encoded_keys, key_rows)
-            encoded_keys, key_rows = next_rows(found, DELETE_BATCH_KEYS)
-        return self._changes - before
+            encoded_keys, key_rows = next_rows(live_columns, DELETE_BATCH_KEYS)
+        return self._change_count - changes_before
 
     def _delete_lazily(self, keys: KeyRange, count: int, lease_id: int = 0) -> int:
         """Write a range tombstone for `count` keys: the whole range or, with `lease_id`, the range's keys
         that are attached to that lease. The range must hold no long keys. Return `count`."""
-        assert not self._changes
+        assert not self._change_count
         if len(self._state.deletions) == LAZY_DELETIONS_MAX:
             finish_oldest(self._tables, self._state)
         bounds = self._state.revision + 1, 0, *key_encoding.bounds(*keys)
         deletion = LeaseTombstone(*bounds, lease_id) if lease_id else RangeTombstone(*bounds)
         self._state.deletions = (*self._state.deletions, deletion.row())
-        self._changes = count
+        self._change_count = count
         self.reader = self._transaction = masked_transaction(self._tables, self._state)
-        self._version_count, self._new_versions = REPORTED_VERSIONS_MAX + 1, []
+        # The new versions have no rows yet, so make `new_versions` report that there are too many.
+        self._version_count = REPORTED_VERSIONS_MAX + 1
+        self._new_versions = []
         self.deleted = keys
-        return self._changes
+        return self._change_count
 
     def delete_attached(self, lease_id: int, eager_max: float = math.inf) -> int:
         """Delete the keys of a lease at one revision, in order, and return their number. More than
@@ -636,8 +663,10 @@ class MvccStore(View):
         for first in range(0, len(encoded_keys), DELETE_BATCH_KEYS):
             yield_gil()
             batch = encoded_keys[first : first + DELETE_BATCH_KEYS]
-            before = key_rows[first : first + DELETE_BATCH_KEYS]
-            keys = self.keys_of(batch, before)
-            positions = [(revision, sub) for sub in range(self._changes, self._changes + len(batch))]
-            self._insert_versions(delete_live(transaction, batch, before, keys, positions))
-            self._changes += len(batch)
+            batch_rows = key_rows[first : first + DELETE_BATCH_KEYS]
+            keys = self.keys_of(batch, batch_rows)
+            positions = [
+                (revision, sub) for sub in range(self._change_count, self._change_count + len(batch))
+            ]
+            self._insert_versions(delete_live(transaction, batch, batch_rows, keys, positions))
+            self._change_count += len(batch)

@@ -84,18 +84,22 @@ def execute_range(
         count = scan.count()
     reply = [header_only(view.revision)]
     if not request.count_only:
-        left = request.limit if request.limit > 0 else sys.maxsize
-        builder = _ReplyBuilder(min(left, count), bytes_max, expected_bytes_max)
-        for batch_encoded_keys, batch_key_rows in columns or _in_order(view, scan, request, left):
-            sent = batch_key_rows[:left]
-            left -= len(sent)
+        keys_left = request.limit if request.limit > 0 else sys.maxsize
+        builder = _ReplyBuilder(min(keys_left, count), bytes_max, expected_bytes_max)
+        for batch_encoded_keys, batch_key_rows in columns or _in_order(view, scan, request, keys_left):
+            sent_rows = batch_key_rows[:keys_left]
+            keys_left -= len(sent_rows)
             if request.keys_only:
                 builder.add(
-                    in_reply(without_values(view.keys_of(batch_encoded_keys[: len(sent)], sent), sent))
+                    in_reply(
+                        without_values(
+                            view.keys_of(batch_encoded_keys[: len(sent_rows)], sent_rows), sent_rows
+                        )
+                    )
                 )
             else:
-                builder.read(view, sent)
-            if len(sent) < len(batch_key_rows):
+                builder.read(view, sent_rows)
+            if len(sent_rows) < len(batch_key_rows):
                 builder.parts.append(_MORE)
                 break
         reply += builder.parts
@@ -110,7 +114,7 @@ class _ReplyBuilder:
     def __init__(self, expected_keys: int, bytes_max: float, expected_bytes_max: float) -> None:
         self._expected_keys = expected_keys
         self._bytes_max, self._expected_bytes_max = bytes_max, expected_bytes_max
-        self._keys = self._size_bytes = 0
+        self._key_count = self._size_bytes = 0
         self._keys_at_once = KEYS_READ_FIRST
         self.parts: list[bytes] = []
 
@@ -122,18 +126,18 @@ class _ReplyBuilder:
             end = begin + self._keys_at_once
             self.add(view.in_reply(key_rows[begin:end]))
             begin = end
-            each_bytes = self._size_bytes // self._keys
-            self._keys_at_once = max(1, min(ROWS_IN_COLUMNS, CHUNK_BYTES // each_bytes))
+            bytes_per_key = self._size_bytes // self._key_count
+            self._keys_at_once = max(1, min(ROWS_IN_COLUMNS, CHUNK_BYTES // bytes_per_key))
 
     def add(self, key_values: Sequence[bytes]) -> None:
         if not key_values:
             return
         yield_gil()  # unflushed and cached rows are read without a call that releases the GIL
         self.parts.append(b"".join(key_values))
-        self._keys += len(key_values)
+        self._key_count += len(key_values)
         self._size_bytes += len(self.parts[-1])
-        keys = self._expected_keys if self._keys >= SIZE_SAMPLE_KEYS else self._keys
-        expected_bytes = self._size_bytes * keys / self._keys
+        estimated_keys = self._expected_keys if self._key_count >= SIZE_SAMPLE_KEYS else self._key_count
+        expected_bytes = self._size_bytes * estimated_keys / self._key_count
         if self._size_bytes > self._bytes_max:
             raise REPLY_TOO_LARGE.status()
         if expected_bytes > self._expected_bytes_max:
@@ -158,7 +162,7 @@ def execute_short_range(
     if not request.count_only:
         limit = request.limit if request.limit > 0 else sys.maxsize
         by_key = sorted(key_rows.items(), reverse=_is_backwards(request))
-        rows = list(_sorted_by_metadata(_selected(iter(by_key), request, limit), request, limit))
+        rows = list(_sorted_by_metadata(_rows_to_sort(iter(by_key), request, limit), request, limit))
         keys = [key for key, _ in rows[:limit]]
         if request.keys_only:
             reply += in_reply(without_values(keys, [key_rows[key] for key in keys]))
@@ -209,10 +213,10 @@ def _in_order(view: View, scan: RangeScan, request: rpc_pb2.RangeRequest, limit:
         and limit < HEAP_SORT_LIMIT
         and not has_filter(request)
     ):
-        few = scan.by_revision(limit + 1, newest_first=order == _Request.DESCEND)
-        if few is not None:
-            return in_columns(iter(few))
-    rows = _selected(scan.rows(backwards=_is_backwards(request)), request, limit)
+        first_rows = scan.by_revision(limit + 1, newest_first=order == _Request.DESCEND)
+        if first_rows is not None:
+            return in_columns(iter(first_rows))
+    rows = _rows_to_sort(scan.rows(backwards=_is_backwards(request)), request, limit)
     if target == _Request.VALUE:
         return in_columns(map(_row_of, _sorted(_with_values(view, rows), _value_of, order, limit)))
     return in_columns(_sorted_by_metadata(rows, request, limit))
@@ -222,7 +226,7 @@ def _is_backwards(request: rpc_pb2.RangeRequest) -> bool:
     return request.sort_target == _Request.KEY and request.sort_order == _Request.DESCEND
 
 
-def _selected(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Row]:
+def _rows_to_sort(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Row]:
     """Return the rows that go into the sort."""
     if has_filter(request):
         return _filtered(rows, request)
@@ -232,15 +236,17 @@ def _selected(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) ->
 def _sorted_by_metadata(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Row]:
     if request.sort_target == _Request.KEY:
         return rows
-    by = _SORT_KEYS.get(request.sort_target, _SORT_KEYS[_Request.MOD])
-    return _sorted(rows, by, request.sort_order, limit)
+    sort_key = _SORT_KEYS.get(request.sort_target, _SORT_KEYS[_Request.MOD])
+    return _sorted(rows, sort_key, request.sort_order, limit)
 
 
-def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: int) -> Iterator[Any]:
+def _sorted(rows: Iterator[Any], sort_key: Callable[[Any], Any], order: int, limit: int) -> Iterator[Any]:
     """Sort enough rows for `limit` and `more`. Ties stay in key order, in both directions."""
     if limit < HEAP_SORT_LIMIT:
-        return iter((nlargest if order == _Request.DESCEND else nsmallest)(limit + 1, rows, by))
-    return merge_sorted(rows, by, reverse=order == _Request.DESCEND)
+        if order == _Request.DESCEND:
+            return iter(nlargest(limit + 1, rows, sort_key))
+        return iter(nsmallest(limit + 1, rows, sort_key))
+    return merge_sorted(rows, sort_key, reverse=order == _Request.DESCEND)
 
 
 def _with_values(view: View, rows: Iterator[Row]) -> Iterator[tuple[bytes, Row]]:
@@ -280,7 +286,8 @@ def _filtered(rows: Iterator[_AnyRow], request: rpc_pb2.RangeRequest) -> Iterato
     min_mod, max_mod = request.min_mod_revision, request.max_mod_revision
     min_create, max_create = request.min_create_revision, request.max_create_revision
     for row in rows:
-        created: int = row[1][_CREATE_REVISION]
-        modified: int = row[1][_MOD_REVISION]
-        if min_mod <= modified <= (max_mod or modified) and min_create <= created <= (max_create or created):
+        create_revision: int = row[1][_CREATE_REVISION]
+        mod_revision: int = row[1][_MOD_REVISION]
+        passes_mod_filter = min_mod <= mod_revision <= (max_mod or mod_revision)
+        if passes_mod_filter and min_create <= create_revision <= (max_create or create_revision):
             yield row

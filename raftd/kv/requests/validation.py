@@ -208,10 +208,10 @@ def _check_overlaps(branch: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], _D
             yield_gil()
             success_puts, success_deleted = _check_overlaps(operation.request_txn.success)
             failure_puts, failure_deleted = _check_overlaps(operation.request_txn.failure)
-            nested = success_puts | failure_puts
-            if not puts.isdisjoint(nested) or any(key in deleted for key in nested):
+            nested_puts = success_puts | failure_puts
+            if not puts.isdisjoint(nested_puts) or any(key in deleted for key in nested_puts):
                 raise DUPLICATE_KEY.status()
-            puts |= nested
+            puts |= nested_puts
             deleted.add_all(success_deleted)
             deleted.add_all(failure_deleted)
     for operation in branch:

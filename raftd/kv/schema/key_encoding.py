@@ -53,7 +53,7 @@ def _chunks(key: bytes) -> list[bytes]:
     begin = 0
     while len(escaped) - begin > CHUNK_BYTES:
         cut = begin + CHUNK_BYTES
-        if escaped[cut - 1] == 0:
+        if escaped[cut - 1] == 0:  # do not cut an escape sequence in two
             cut += 1
         chunks.append(escaped[begin:cut])
         begin = cut
@@ -68,14 +68,14 @@ def find(reader: Reader, key: bytes) -> bytes | None:
     escaped = key.replace(b"\x00", b"\x00\xff")
     if len(escaped) <= CHUNK_BYTES:
         return _ROOT + escaped + _END
-    *links, last = _chunks(key)
+    *link_chunks, last_chunk = _chunks(key)
     node = _ROOT
-    for chunk in links:
+    for chunk in link_chunks:
         child = reader.get(KEYS, node + chunk + _LINK)
         if child is None:
             return None
         node = child
-    return node + last + _END
+    return node + last_chunk + _END
 
 
 def path_of(reader: Reader, key: bytes) -> dict[bytes, bytes]:
@@ -90,7 +90,7 @@ def path_of(reader: Reader, key: bytes) -> dict[bytes, bytes]:
 
 def is_empty(reader: Reader, node: bytes) -> bool:
     """Return True if a trie node has no live key, anchor or link."""
-    low, high = _bounds(node, 0, None, None)
+    low, high = _node_bounds(node, 0, None, None)
     return all(next(reader.scan(table, low, high), None) is None for table in (KEYS, HISTORY))
 
 
@@ -110,9 +110,9 @@ def encode_keys(transaction: Transaction, keys: Sequence[bytes], state: State) -
 
 def encode_key(transaction: Transaction, key: bytes, state: State) -> bytes:
     """Return the encoded key of `key`, creating its path in the trie if necessary."""
-    *links, last = _chunks(key)
+    *link_chunks, last_chunk = _chunks(key)
     node = _ROOT
-    for chunk in links:
+    for chunk in link_chunks:
         link = node + chunk + _LINK
         child = transaction.get(KEYS, link)
         if child is None:
@@ -122,7 +122,7 @@ def encode_key(transaction: Transaction, key: bytes, state: State) -> bytes:
             transaction.insert(HISTORY, link, child)
             transaction.insert(LINKS, link, child)
         node = child
-    return node + last + _END
+    return node + last_chunk + _END
 
 
 class _Level:
@@ -133,23 +133,27 @@ class _Level:
     def __init__(
         self, scan: _Scan, node: bytes, depth: int, start: list[bytes] | None, end: list[bytes] | None
     ) -> None:
-        self._scan, self._node, self._depth, self._start, self._end = scan, node, depth, start, end
-        self.rows = scan(*_bounds(node, depth, start, end))
+        self._scan = scan
+        self._node = node
+        self._depth = depth
+        self._start = start
+        self._end = end
+        self.rows = scan(*_node_bounds(node, depth, start, end))
 
     def child(self, link: bytes, node: bytes) -> _Level:
-        start = _below(self._node, self._depth, self._start, link)
-        end = _below(self._node, self._depth, self._end, link)
+        start = _bound_in_child(self._node, self._depth, self._start, link)
+        end = _bound_in_child(self._node, self._depth, self._end, link)
         return _Level(self._scan, node, self._depth + 1, start, end)
 
 
-def _below(node: bytes, depth: int, bound: list[bytes] | None, link: bytes) -> list[bytes] | None:
+def _bound_in_child(node: bytes, depth: int, bound: list[bytes] | None, link: bytes) -> list[bytes] | None:
     """Return a walk's bound within the node that this link leads to."""
     if bound is None or depth + 1 >= len(bound):
         return None
     return bound if link == node + bound[depth] + _LINK else None
 
 
-def _bounds(
+def _node_bounds(
     node: bytes, depth: int, start: list[bytes] | None, end: list[bytes] | None
 ) -> tuple[bytes, bytes]:
     """Return the half-open range of row keys that a walk visits in one trie node."""
@@ -168,19 +172,26 @@ def count(reader: Reader, start: bytes, end: bytes | None, has_links: bool) -> i
         return 0
     if not has_links:
         return reader.count_between(KEYS, *bounds(start, end))
-    total = links = 0
+    row_count = link_count = 0
     nodes: list[tuple[bytes, int, list[bytes] | None, list[bytes] | None]]
     nodes = [(_ROOT, 0, _chunks(start), None if end is None else _chunks(end))]
     while nodes:
         node, depth, low, high = nodes.pop()
-        rows = _bounds(node, depth, low, high)
-        total += reader.count_between(KEYS, *rows)
-        for link, child in reader.scan(LINKS, *rows):
-            links += 1
-            if links > LINKS_COUNTED_MAX:
+        row_bounds = _node_bounds(node, depth, low, high)
+        row_count += reader.count_between(KEYS, *row_bounds)
+        for link, child in reader.scan(LINKS, *row_bounds):
+            link_count += 1
+            if link_count > LINKS_COUNTED_MAX:
                 return None
-            nodes.append((child, depth + 1, _below(node, depth, low, link), _below(node, depth, high, link)))
-    return total - links
+            nodes.append(
+                (
+                    child,
+                    depth + 1,
+                    _bound_in_child(node, depth, low, link),
+                    _bound_in_child(node, depth, high, link),
+                )
+            )
+    return row_count - link_count
 
 
 def columns(
@@ -208,7 +219,7 @@ def walk_back(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple
 
 def bounds(start: bytes, end: bytes | None) -> tuple[bytes, bytes]:
     """Return the half-open range of row keys in the root node for start ≤ key < end (None: unbounded)."""
-    return _bounds(_ROOT, 0, _chunks(start), None if end is None else _chunks(end))
+    return _node_bounds(_ROOT, 0, _chunks(start), None if end is None else _chunks(end))
 
 
 def are_short(encoded_keys: Sequence[bytes]) -> bool:

@@ -33,13 +33,13 @@ version, lease."""
 
 def live_revision_keys(key_rows: Sequence[KeyRow]) -> list[bytes]:
     """Return the revision keys of live versions."""
-    return [revision_key_of(main, sub) for _, main, sub, _, _ in key_rows]
+    return [revision_key_of(revision, sub) for _, revision, sub, _, _ in key_rows]
 
 
 def live_revision_key(live: KeyRow) -> bytes:
     """Return the revision key of a live version."""
-    _, main, sub, _, _ = live
-    return revision_key_of(main, sub)
+    _, revision, sub, _, _ = live
+    return revision_key_of(revision, sub)
 
 
 key_value_of: Final = itemgetter(slice(_KEY_VALUE_AT, None))
@@ -48,15 +48,15 @@ previous_of: Final = itemgetter(slice(0, _CHANGE_AT))
 """Return the revision key of a row's previous version; NO_REVISION_KEY if there is none."""
 change_of: Final = itemgetter(_CHANGE_AT)
 
-_SHORT: Final = [
+_SHORT_VARINTS: Final = [
     bytes((low,)) if low < 0x80 else bytes((low & 0x7F | 0x80, low >> 7)) for low in range(1 << 14)
 ]
 """Varints of numbers of up to 14 bits."""
-_LOW: Final = [bytes((low & 0x7F | 0x80, low >> 7 | 0x80)) for low in range(1 << 14)]
+_VARINT_STARTS: Final = [bytes((low & 0x7F | 0x80, low >> 7 | 0x80)) for low in range(1 << 14)]
 """The first two bytes of the varints of larger numbers."""
 
 
-_MASK: Final = (1 << 14) - 1
+_LOW_14_BITS: Final = (1 << 14) - 1
 
 
 def varint(value: int) -> bytes:
@@ -64,8 +64,8 @@ def varint(value: int) -> bytes:
     `raftd.shared.encoding.protobuf_wire.varint` has no tables, because building them would slow the command
     line's start."""
     if value < 1 << 14:
-        return _SHORT[value]
-    return _LOW[value & _MASK] + varint(value >> 14)
+        return _SHORT_VARINTS[value]
+    return _VARINT_STARTS[value & _LOW_14_BITS] + varint(value >> 14)
 
 
 def put_row(
@@ -89,15 +89,15 @@ def _lease_field(lease: int) -> bytes:
     return b"\x30" + varint(lease & UNSIGNED) if lease else b""
 
 
-_DELETION: Final = bytes((DELETED,)) + b"\x0a"
+_TOMBSTONE_START: Final = bytes((DELETED,)) + b"\x0a"
 
 
 def delete_rows(previous: Sequence[bytes], keys: Sequence[bytes], revisions: Sequence[int]) -> list[bytes]:
     """Return the tombstone rows of deletes."""
     mod_revisions = {revision: b"\x18" + varint(revision) for revision in set(revisions)}
-    begins = {size: _DELETION + varint(size) for size in set(map(len, keys))}
+    start_by_key_size = {size: _TOMBSTONE_START + varint(size) for size in set(map(len, keys))}
     return [
-        b"".join((revision_key, begins[len(key)], key, mod_revisions[revision]))
+        b"".join((revision_key, start_by_key_size[len(key)], key, mod_revisions[revision]))
         for revision_key, key, revision in zip(previous, keys, revisions, strict=True)
     ]
 
@@ -130,7 +130,7 @@ def key_value_bytes(row: bytes) -> int:
 def key_of(row: bytes) -> bytes:
     """Return the key of a row. It is empty for the marker row that etcd's `--bump-revision` writes, which has
     no KeyValue."""
-    begin = _KEY_VALUE_AT + 1
+    begin = _KEY_VALUE_AT + 1  # the key's length, a varint, follows the tag of its field
     try:
         size = row[begin]
     except IndexError:

@@ -82,11 +82,11 @@ _OWN_FILES = (
         for suffix in (READERS_SUFFIX, SIZE_SUFFIX)
     ),
 )
-_IGNORED = ("lost+found", ETCD_DIRECTORY, IMPORTED_DIRECTORY, NEW_CLUSTER_FILE, FORCE_REQUEST_FILE)
+_TOLERATED_ENTRIES = ("lost+found", ETCD_DIRECTORY, IMPORTED_DIRECTORY, NEW_CLUSTER_FILE, FORCE_REQUEST_FILE)
 """Directory entries that do not count as unrelated files: what the root of an empty file system contains,
 what a restore by etcd's tools leaves, and the operator's request files."""
 
-_PRIVATE = 0o077
+_GROUP_AND_OTHER_BITS = 0o077
 
 
 def resolve_symlink(directory: Path) -> Path:
@@ -104,11 +104,11 @@ def resolve_symlink(directory: Path) -> Path:
 def prepare_directory(directory: Path) -> None:
     """Create the directory if needed, check it, and restrict it to its owner. Raises `StoreRefused`."""
     with refused_on_error(directory):
-        missing = [path for path in directory.parents if not file_exists(path)]
+        missing_parents = [path for path in directory.parents if not file_exists(path)]
         if not os.path.lexists(directory):
             directory.parent.mkdir(parents=True, exist_ok=True)
             directory.mkdir(mode=0o700)
-        for path in missing:
+        for path in missing_parents:
             sync_directory(path.parent)
         _check_directory(directory)
         _check_files(directory)
@@ -134,12 +134,12 @@ def begin_first_start(directory: Path) -> None:
     before its first start completes.
     """
     with refused_on_error(directory):
-        mark = directory / FIRST_START_FILE
+        marker = directory / FIRST_START_FILE
         # A journal without databases may hold acknowledged writes, so keep it. Opening the store then fails.
-        kept = (*_DATABASE_FILES, JOURNAL_FILE)
-        if not file_exists(mark) and any(file_exists(directory / name) for name in kept):
+        data_files = (*_DATABASE_FILES, JOURNAL_FILE)
+        if not file_exists(marker) and any(file_exists(directory / name) for name in data_files):
             return
-        mark.touch(mode=0o600)
+        marker.touch(mode=0o600)
         sync_directory(directory)
         _remove_all_but(directory, LOCK_FILE, FENCE_FILE, FIRST_START_FILE)
 
@@ -148,10 +148,10 @@ def end_first_start(directory: Path) -> None:
     """Remove the marker file, and sync the directory and its parent, since LMDB syncs only file contents.
     Does nothing on later starts."""
     with refused_on_error(directory):
-        mark = directory / FIRST_START_FILE
-        if not file_exists(mark):
+        marker = directory / FIRST_START_FILE
+        if not file_exists(marker):
             return
-        mark.unlink()
+        marker.unlink()
         sync_directory(directory)
         try:
             sync_directory(directory.parent)  # the directory's creator may not have synced it
@@ -242,18 +242,19 @@ def _check_directory(directory: Path) -> None:
     status = directory.lstat()
     if not stat.S_ISDIR(status.st_mode):
         raise StoreRefused(f"data directory {directory} is not a directory")
+    belongs_to_root = status.st_uid == 0
     # A container's volume belongs to root, and is writable by the container's group or by everybody.
-    is_volume = status.st_uid == 0 != os.geteuid() and os.access(directory, os.W_OK, effective_ids=True)
+    is_volume = belongs_to_root and os.geteuid() != 0 and os.access(directory, os.W_OK, effective_ids=True)
     if not is_volume:
         _check_owner(directory, status)
     names = os.listdir(directory)
-    foreign = sorted(set(names) - {*_OWN_FILES, *_IGNORED})
+    unrelated_files = sorted(set(names) - {*_OWN_FILES, *_TOLERATED_ENTRIES})
     refuse_etcd_data(directory)
-    if foreign:
+    if unrelated_files:
         # It may be a home directory or the root of a disk, so leave its permissions alone.
         event = "the data directory contains unrelated files"
-        log.warning(event, directory=str(directory), file=foreign[0], files=len(foreign))
-    elif status.st_mode & _PRIVATE and not is_volume:
+        log.warning(event, directory=str(directory), file=unrelated_files[0], files=len(unrelated_files))
+    elif status.st_mode & _GROUP_AND_OTHER_BITS and not is_volume:
         directory.chmod(0o700)
 
 
@@ -266,7 +267,7 @@ def _check_files(directory: Path) -> None:
         if not stat.S_ISREG(status.st_mode):
             raise StoreRefused(f"{path} is not a regular file")
         _check_owner(path, status)
-        if status.st_mode & _PRIVATE:
+        if status.st_mode & _GROUP_AND_OTHER_BITS:
             path.chmod(0o600)
 
 

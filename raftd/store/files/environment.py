@@ -58,7 +58,7 @@ def _allocate_readers_file(directory: Path, file: str) -> None:
         flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(directory / (file + READERS_SUFFIX), flags, 0o600)
         try:
-            _write_in_place(descriptor)
+            _disable_copy_on_write(descriptor)
             # On a full disk, XFS fails the call even if there is nothing to allocate.
             is_allocated = os.fstat(descriptor).st_blocks * _STAT_BLOCK_BYTES >= _READERS_FILE_BYTES
             if hasattr(os, "posix_fallocate") and not is_allocated:
@@ -70,31 +70,30 @@ def _allocate_readers_file(directory: Path, file: str) -> None:
             os.close(descriptor)
 
 
-def _write_in_place(descriptor: int) -> None:
+def _disable_copy_on_write(descriptor: int) -> None:
     """Turn off copy-on-write for a reader table, like `chattr +C`, if its file system has that."""
 
     def flags() -> int:
         return int(struct.unpack("i", fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, bytes(4)))[0])
 
     with suppress(OSError):
-        wanted = struct.pack("i", flags() | _FS_NOCOW_FL)
-        fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, wanted)
+        new_flags = struct.pack("i", flags() | _FS_NOCOW_FL)
+        fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, new_flags)
         if not flags() & _FS_NOCOW_FL:
             # Btrfs sets the flag only on an empty file. The lock fails if another process has the database
             # open.
             fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.ftruncate(descriptor, 0)
-            fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, wanted)
+            fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, new_flags)
 
 
 def _bytes_of(statistics: _StatDict) -> int:
     """Return the size of a table's pages, given its statistics."""
-    return (
-        statistics["branch_pages"] + statistics["leaf_pages"] + statistics["overflow_pages"]
-    ) * statistics["psize"]
+    pages = statistics["branch_pages"] + statistics["leaf_pages"] + statistics["overflow_pages"]
+    return pages * statistics["psize"]
 
 
-class _Timer:
+class _CommitTimer:
     """Times a commit. A class rather than a generator, because it wraps every write."""
 
     def __init__(self, environment: Environment) -> None:
@@ -122,17 +121,18 @@ class Environment:
         Raises `StoreRefused` if the file is truncated, cannot be opened by LMDB, or belongs to another
         program, and `DiskFull`.
         """
-        assert len({META, *tables}) == len(tables) + 1 <= MAX_TABLES, tables
+        all_tables = (META, *tables)
+        assert len(set(all_tables)) == len(all_tables) <= MAX_TABLES, tables
         self.path = directory / file
         self.tables = tuple(tables)
         self.commits = Histogram()
         """The durations of LMDB commits, including their syncs; for the log, also those of journal writes."""
         self.commit_began_s: float | None = None
         """When the commit in progress began (monotonic clock)."""
-        self.timed = _Timer(self)
+        self.timed = _CommitTimer(self)
         """Wraps every operation that makes writes durable."""
-        self._writing: lmdb.Transaction[bytes] | None = None
-        self._writing_thread = 0
+        self._open_write: lmdb.Transaction[bytes] | None = None
+        self._open_write_thread = 0
         self._readers_check_due = 0.0
         _allocate_readers_file(directory, file)
         self._file_size = FileSize(directory, file)
@@ -155,8 +155,8 @@ class Environment:
             self._file_size.close()
             if code_of(error) in NO_SPACE:
                 raise disk_full(directory, error) from error
-            refusal = Damaged if isinstance(error, DAMAGE) else StoreRefused
-            raise refusal(f"cannot open {self.path}: {error}") from error
+            error_class = Damaged if isinstance(error, DAMAGE) else StoreRefused
+            raise error_class(f"cannot open {self.path}: {error}") from error
         self._witness = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
         """A second descriptor of the file. Linux reports a failed writeback once to each descriptor, so this
         descriptor still reports the error after LMDB's has consumed it."""
@@ -174,11 +174,11 @@ class Environment:
         self._next_buffered: dict[int, Mapping[str, BufferedRows]] = {}
         """The buffered rows of the commit in progress, by its transaction id. Readers may see that commit
         before `commit` returns."""
-        self._switching = threading.Lock()
+        self._buffered_lock = threading.Lock()
 
     def begin_read(self) -> tuple[lmdb.Transaction[bytes], Mapping[str, BufferedRows]]:
         """Return a read transaction, and the buffered rows that belong to it."""
-        with self._switching:
+        with self._buffered_lock:
             transaction = self.lmdb.begin()
             return transaction, self._next_buffered.get(transaction.id(), self.buffered)
 
@@ -186,7 +186,7 @@ class Environment:
         """Like `commit`, for a transaction that leaves these rows in the change buffer."""
         self._next_buffered = {self.write_transaction().id(): buffered}
         duration_s = self.commit()
-        with self._switching:
+        with self._buffered_lock:
             self.buffered = buffered
         return duration_s
 
@@ -244,19 +244,20 @@ class Environment:
 
     def write_transaction(self) -> lmdb.Transaction[bytes]:
         """Return the open write transaction, or begin one, which then belongs to this thread."""
-        if self._writing is None:
-            self._writing = self.lmdb.begin(write=True)
-            self._writing_thread = threading.get_ident()
-        assert threading.get_ident() == self._writing_thread, "a write transaction left its thread"
-        return self._writing
+        if self._open_write is None:
+            self._open_write = self.lmdb.begin(write=True)
+            self._open_write_thread = threading.get_ident()
+        assert threading.get_ident() == self._open_write_thread, "a write transaction left its thread"
+        return self._open_write
 
     def commit(self) -> float:
         """Commit the open write transaction, on the thread that began it. Return how many seconds it took."""
-        transaction, began_s = self.write_transaction(), time.monotonic()
+        transaction = self.write_transaction()
+        began_s = time.monotonic()
         with self.timed:
             transaction.commit()
         duration_s = time.monotonic() - began_s
-        self._writing = None
+        self._open_write = None
         self._file_size.record_length()
         if time.monotonic() >= self._readers_check_due:
             self._readers_check_due = time.monotonic() + HOUSEKEEPING_S
@@ -271,9 +272,9 @@ class Environment:
 
     def abort(self) -> None:
         """Abort the open write transaction, if any. Call this on the thread that began it."""
-        if self._writing is not None:
-            self._writing.abort()
-            self._writing = None
+        if self._open_write is not None:
+            self._open_write.abort()
+            self._open_write = None
 
     def close(self) -> None:
         self.lmdb.close()

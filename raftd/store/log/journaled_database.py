@@ -107,7 +107,9 @@ class JournaledEnvironment:
         self._environment = environment
         self._journal = journal
         self._generation = 0
-        self._postponed: list[tuple[str, bytes, bytes | None]] = []
+        """Increases with each commit that resets the journal. The database records which generation to
+        replay."""
+        self._unjournaled_changes: list[tuple[str, bytes, bytes | None]] = []
         """Changes that are in the transaction already, and will be journaled with the next record."""
         self._uncommitted_bytes = self._committed_bytes = 0
         self.commit_due: float | None = None
@@ -147,19 +149,20 @@ class JournaledEnvironment:
     def write_later(self) -> Writing:
         """Like `write`, but the changes become durable only with the next write or commit; a crash before
         that undoes them."""
-        return Writing(self._environment, self._write_transaction(), self._postpone, self.abort)
+        return Writing(self._environment, self._write_transaction(), self._leave_for_next_record, self.abort)
 
     def write_and_commit(self) -> Writing:
         """Like `write`, but commits to LMDB instead of journaling, so readers see the changes at once. For
         rare changes."""
         return Writing(self._environment, self._write_transaction(), lambda _: self.commit(), self.abort)
 
-    def _postpone(self, changes: Changes) -> None:
-        self._postponed += changes.recorded
+    def _leave_for_next_record(self, changes: Changes) -> None:
+        self._unjournaled_changes += changes.recorded
         self._uncommitted_bytes += changes.size_bytes
 
     def _append(self, changes: Changes) -> None:
-        recorded, self._postponed = self._postponed + changes.recorded, []
+        recorded = self._unjournaled_changes + changes.recorded
+        self._unjournaled_changes = []
         self._uncommitted_bytes += changes.size_bytes
         with self._environment.timed:
             self._journal.append(pack(recorded))
@@ -188,7 +191,7 @@ class JournaledEnvironment:
         changes = Changes(self._environment, self._write_transaction())
         for body in self._journal.read_appended():
             changes.repeat(msgpack.unpackb(body))
-        changes.repeat(self._postponed)
+        changes.repeat(self._unjournaled_changes)
         self.is_commit_postponed = True
 
     def commit(self) -> None:
@@ -196,7 +199,7 @@ class JournaledEnvironment:
         if self._journal.used_bytes:
             self._commit_generation()
         elif self.commit_due is not None:
-            self._end()
+            self._commit_to_lmdb()
 
     def abort(self) -> None:
         """Abort the transaction, on the thread that began it. Records in the journal are kept."""
@@ -215,14 +218,15 @@ class JournaledEnvironment:
     def _commit_generation(self) -> None:
         record = seal(GENERATION_KEY, [self._generation + 1])
         self._environment.put_meta(self._write_transaction(), GENERATION_KEY, record)
-        self._end()
+        self._commit_to_lmdb()
         self._generation += 1
         self._journal.begin(self._generation)
 
-    def _end(self) -> None:
+    def _commit_to_lmdb(self) -> None:
         self._environment.commit()
         self._step_bytes = draw_step_bytes()
         self._committed_bytes += self._uncommitted_bytes
-        self._postponed, self._uncommitted_bytes = [], 0
+        self._unjournaled_changes = []
+        self._uncommitted_bytes = 0
         self.commit_due = None
         self.is_commit_postponed = False

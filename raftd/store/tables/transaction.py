@@ -44,14 +44,14 @@ class FlushedTables:
 
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         with self.lmdb.cursor(self._handles[table]) as cursor:
-            found = cursor.getmulti(keys)
-        if changed := self._buffered_records(table, keys):
-            records = {**dict(found), **changed}
-            found = [(key, record) for key in keys if (record := records.get(key)) is not None]
-        values = decode_rows(table, *columns(found))
-        if len(found) == len(keys):
+            rows = cursor.getmulti(keys)
+        if buffered_records := self._buffered_records(table, keys):
+            records = {**dict(rows), **buffered_records}
+            rows = [(key, record) for key in keys if (record := records.get(key)) is not None]
+        values = decode_rows(table, *columns(rows))
+        if len(rows) == len(keys):
             return values
-        by_key = dict(zip(columns(found)[0], values, strict=True))
+        by_key = dict(zip(columns(rows)[0], values, strict=True))
         return list(map(by_key.get, keys))
 
     def _buffered_records(self, table: str, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
@@ -72,7 +72,8 @@ class FlushedTables:
         self, table: str, start: bytes, end: bytes | None, reverse: bool = False
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
         """Yield batches of rows as (keys, values)."""
-        batches, buffered = self._columns_in_place(table, start, end, reverse), self._buffered.get(table)
+        batches = self._columns_in_place(table, start, end, reverse)
+        buffered = self._buffered.get(table)
         if buffered is None:
             return batches
         return buffered.laid_over(table, batches, start, end, reverse, self._charge)
@@ -80,6 +81,7 @@ class FlushedTables:
     def _columns_in_place(
         self, table: str, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+        """Like `_columns`, for the table's own pages, without the change buffer."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
             if not _seek_first(cursor, start, end, reverse):
                 return
@@ -96,16 +98,16 @@ class FlushedTables:
             records = cursor.iterprev() if reverse else cursor.iternext()
             batch_size = FIRST_DECODE_ROWS if table in COUNTED else 1
             while rows := list(islice(records, batch_size)):
-                keys, found = columns(rows)
+                keys, batch_records = columns(rows)
                 if reverse and keys[-1] < start:
                     keys = keys[: len(keys) - bisect_left(keys[::-1], start)]
                 elif not reverse and end is not None and keys[-1] >= end:
                     keys = keys[: bisect_left(keys, end)]
                 if keys:
-                    yield keys, decode_rows(table, keys, found[: len(keys)])
-                if len(keys) < len(found):
+                    yield keys, decode_rows(table, keys, batch_records[: len(keys)])
+                if len(keys) < len(batch_records):
                     return
-                row_bytes = sum(map(len, found)) // len(found) + 1
+                row_bytes = sum(map(len, batch_records)) // len(batch_records) + 1
                 batch_size = min(4 * batch_size, MAX_DECODE_ROWS, MAX_DECODE_BYTES // row_bytes + 1)
 
     def count(self, table: str) -> int:
@@ -114,7 +116,8 @@ class FlushedTables:
         return entries
 
     def _count_flushed(self, table: str, start: bytes, end: bytes | None) -> int:
-        count, buffered = self._count_in_place(table, start, end), self._buffered.get(table)
+        count = self._count_in_place(table, start, end)
+        buffered = self._buffered.get(table)
         return count if buffered is None else count + buffered.growth_between(start, end)
 
     def _count_in_place(self, table: str, start: bytes, end: bytes | None) -> int:
@@ -132,8 +135,12 @@ class FlushedTables:
     def _missing_in_lmdb(self, table: str, keys: list[bytes]) -> list[bytes]:
         """Given sorted keys, return the ones that LMDB does not have."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
-            if changed := self._buffered_records(table, keys):
-                return [key for key in keys if not (changed[key] if key in changed else cursor.set_key(key))]
+            if buffered_records := self._buffered_records(table, keys):
+                return [
+                    key
+                    for key in keys
+                    if not (buffered_records[key] if key in buffered_records else cursor.set_key(key))
+                ]
             if not keys or not cursor.set_range(keys[0]):
                 return keys  # all are beyond the last row, as when a table grows at its end
             return list(filterfalse(cursor.set_key, keys))
@@ -159,16 +166,16 @@ class FlushedTables:
     def scan_columns(
         self, table: str, start: bytes, end: bytes | None
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-        at: bytes | None = start
-        while at is not None:
-            block = self._block_of(table, at)
+        position: bytes | None = start
+        while position is not None:
+            block = self._block_of(table, position)
             if block is None:
-                yield from self._columns(table, at, end)
+                yield from self._columns(table, position, end)
                 return
-            first, past = block.rows_before(at), block.rows_before(end)
-            if first < past:
-                yield block.keys[first:past], block.values[first:past]
-            at = block.next_start(end)
+            first_row, end_row = block.rows_before(position), block.rows_before(end)
+            if first_row < end_row:
+                yield block.keys[first_row:end_row], block.values[first_row:end_row]
+            position = block.next_start(end)
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
         block = self._block_of(table, start)

@@ -47,7 +47,7 @@ class WriteTransaction(FlushedTables):
     """
 
     __slots__ = (
-        "_handed_over",
+        "_changes_at_part_start",
         "_rows_max",
         "_unchecked_rows",
         "_undo_log",
@@ -68,7 +68,7 @@ class WriteTransaction(FlushedTables):
         """An upper bound on the number of changed rows that are not frozen yet."""
         self.bulk_deletions = 0
         """How many rows `delete_all` has changed since the owner last reset this."""
-        self._handed_over = 0
+        self._changes_at_part_start = 0
         """The value of `changes` when the entry began, or when its last part was handed over."""
         self.hand_over: Callable[[TableChanges], None] | None = None
         """Receives changes that are frozen ahead of the next flush."""
@@ -97,10 +97,13 @@ class WriteTransaction(FlushedTables):
         """
         undo_log: list[_Write] = []
         self._undo_log = undo_log
-        self.rows_touched, self._rows_max, self.has_sorted_keys = 0, rows_max, False
+        self._rows_max = rows_max
+        self.rows_touched = 0
+        self.has_sorted_keys = False
         try:
             return work()
         except NeedsWorker:
+            # The undoing writes must be neither recorded nor charged.
             self._undo_log, self._rows_max = None, _NO_BUDGET
             for table, keys, values in reversed(undo_log):
                 self._restore(table, keys, values)
@@ -109,6 +112,7 @@ class WriteTransaction(FlushedTables):
             self._undo_log, self._rows_max = None, _NO_BUDGET
 
     def _charge(self, rows: int) -> None:
+        """Count work against the attempt's budget. Raises `NeedsWorker` if the attempt must end."""
         self.rows_touched += rows
         if self.rows_touched > self._rows_max:
             raise OverBudget
@@ -154,10 +158,10 @@ class WriteTransaction(FlushedTables):
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         self._charge(ROWS_PER_LOOKUP + len(keys))
         if table in COUNTED:  # its rows are small
-            return self._get_all(table, keys)
+            return self._look_up_all(table, keys)
         values: list[Any] = []
         for first in range(0, len(keys), LARGE_ROWS_AT_ONCE):
-            batch = self._get_all(table, keys[first : first + LARGE_ROWS_AT_ONCE])
+            batch = self._look_up_all(table, keys[first : first + LARGE_ROWS_AT_ONCE])
             self._charge_sizes(batch)
             values += batch
         return values
@@ -165,27 +169,28 @@ class WriteTransaction(FlushedTables):
     def _charge_sizes(self, values: Sequence[Any]) -> None:
         self._charge(sum([len(value) for value in values if isinstance(value, bytes)]) // BYTES_PER_ROW)
 
-    def _get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
+    def _look_up_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         memtable = self.memtables[table]
         values = memtable.values(keys)
         if NOT_KNOWN not in values:
             return values
-        not_known = list(dict.fromkeys(compress(keys, map(is_, values, repeat(NOT_KNOWN)))))
-        found, records = self._flushed_records(table, not_known)
-        if not found:
+        unknown_keys = list(dict.fromkeys(compress(keys, map(is_, values, repeat(NOT_KNOWN)))))
+        flushed_keys, records = self._flushed_records(table, unknown_keys)
+        if not flushed_keys:
             return [None if value is NOT_KNOWN else value for value in values]
-        read, crcs = decode_rows_with_crcs(table, found, records)
-        rows = dict(zip(found, read, strict=True))
+        flushed_values, crcs = decode_rows_with_crcs(table, flushed_keys, records)
+        rows = dict(zip(flushed_keys, flushed_values, strict=True))
         # Missing rows are not cached, because they are usually inserted next.
         if max(map(len, records)) <= MAX_CACHED_RECORD_BYTES:
             memtable.known.update(rows)
-            memtable.crcs.update(zip(found, crcs, strict=True))
+            memtable.crcs.update(zip(flushed_keys, crcs, strict=True))
         return [None if value is NOT_KNOWN else value for value in map(rows.get, keys, values, strict=True)]
 
     def _flushed_records(self, table: str, keys: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:
         """Return the keys that exist in LMDB, and their records."""
-        handle, changed = self._handles[table], self._buffered_records(table, keys)
-        if len(keys) > LARGE_ROWS_AT_ONCE and not changed:
+        handle = self._handles[table]
+        buffered_records = self._buffered_records(table, keys)
+        if len(keys) > LARGE_ROWS_AT_ONCE and not buffered_records:
             with self.lmdb.cursor(handle) as cursor:
                 # New keys often arrive in order, and keys beyond the last row need no lookup.
                 if not cursor.last() or bytes(cursor.key()) < min(keys):
@@ -199,8 +204,8 @@ class WriteTransaction(FlushedTables):
             self._unchecked_rows += ROWS_PER_LOOKUP * len(batch)
             if self._unchecked_rows >= ROWS_PER_CACHE_CHECK:
                 self._check_cache()
-        if changed:
-            records = list(map(changed.get, keys, records, strict=True))
+        if buffered_records:
+            records = list(map(buffered_records.get, keys, records, strict=True))
         return list(compress(keys, records)), list(filter(None, records))
 
     # Ranges.
@@ -210,23 +215,27 @@ class WriteTransaction(FlushedTables):
     ) -> Iterator[tuple[bytes, Any]]:
         if not reverse:
             return _rows_of(self.scan_columns(table, start, end))
-        created = self._index(table, start, end).created_between(start, end, reverse=True)
-        sources = self._columns(table, start, end, reverse=True), zip(created, repeat(repeat(None)))
-        rows = [_rows_of(self._current(table, batches)) for batches in sources]
+        created_keys = self._updated_index(table, start, end).created_between(start, end, reverse=True)
+        flushed_batches = self._columns(table, start, end, reverse=True)
+        created_batches = zip(created_keys, repeat(repeat(None)))  # each key's value in LMDB is None
+        sources = flushed_batches, created_batches
+        rows = [_rows_of(self._current_rows(table, batches)) for batches in sources]
         return merge(*rows, key=itemgetter(0), reverse=True)
 
     def scan_columns(self, table: str, start: bytes, end: bytes | None) -> Iterator[_Columns]:
-        index = self._index(table, start, end)
+        index = self._updated_index(table, start, end)
         batches = FlushedTables.scan_columns(self, table, start, end)
         if index.has_created:
             batches = _with_created(batches, index.created_between(start, end, reverse=False))
-        return self._current(table, batches)
+        return self._current_rows(table, batches)
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
-        growth = self._index(table, start, end, counts=True).growth_between(start, end)
+        growth = self._updated_index(table, start, end, counts=True).growth_between(start, end)
         return FlushedTables.count_between(self, table, start, end) + growth
 
-    def _index(self, table: str, start: bytes, end: bytes | None, *, counts: bool = False) -> UnflushedIndex:
+    def _updated_index(
+        self, table: str, start: bytes, end: bytes | None, *, counts: bool = False
+    ) -> UnflushedIndex:
         """Return a table's index, brought up to date for a range. If the budget runs out, the keys indexed so
         far stay indexed."""
         self._charge(ROWS_PER_LOOKUP)
@@ -241,20 +250,20 @@ class WriteTransaction(FlushedTables):
             self.has_sorted_keys |= count >= SORTED_RUN_KEYS_MIN
             yield_gil()
             self._charge(count // SORTED_KEYS_PER_ROW)
-        while stale := index.take_stale(start, end):
+        while stale_keys := index.take_stale(start, end):
             yield_gil()
             try:
-                keys = sorted(set(stale))
+                keys = sorted(set(stale_keys))
                 # A key that no memtable knows was inserted and deleted again.
-                existing = [value is not None and value is not NOT_KNOWN for value in memtable.values(keys)]
-                index.update(keys, existing, partial(self._missing_in_lmdb, table))
+                exists = [value is not None and value is not NOT_KNOWN for value in memtable.values(keys)]
+                index.update(keys, exists, partial(self._missing_in_lmdb, table))
             except Exception:
-                index.pending += stale  # only this read fails, and later ones must still find these keys
+                index.pending += stale_keys  # only this read fails, and later ones must still find these keys
                 raise
             self._charge(len(keys))
         return index
 
-    def _current(self, table: str, batches: Iterable[tuple[Sequence[bytes], Any]]) -> Iterator[_Columns]:
+    def _current_rows(self, table: str, batches: Iterable[tuple[Sequence[bytes], Any]]) -> Iterator[_Columns]:
         """Given keys with their values in LMDB, yield the rows that exist now, with their current values."""
         memtable = self.memtables[table]
         for all_keys, all_flushed in batches:
@@ -296,9 +305,9 @@ class WriteTransaction(FlushedTables):
                 self.insert(table, key, value)
             return
         self._begin_write(table, list(rows), None)
-        expected = len(memtable.inserted) + len(rows)
+        expected_count = len(memtable.inserted) + len(rows)
         memtable.insert_all(rows)
-        assert len(memtable.inserted) == expected, f"table {table} has one of {len(rows)} new rows"
+        assert len(memtable.inserted) == expected_count, f"table {table} has one of {len(rows)} new rows"
         self._count_changes(len(rows))
 
     def put(self, table: str, key: bytes, value: Any) -> None:
@@ -318,9 +327,11 @@ class WriteTransaction(FlushedTables):
         self._begin_write(table, keys, memtable.values(keys))
         self.changes += len(rows)
         if memtable.inserted and not memtable.inserted.keys().isdisjoint(rows):
-            new = {key: rows[key] for key in keys if key in memtable.inserted and key not in memtable.known}
-            memtable.inserted.update(new)
-            rows = {key: value for key, value in rows.items() if key not in new}
+            inserted_rows = {
+                key: rows[key] for key in keys if key in memtable.inserted and key not in memtable.known
+            }
+            memtable.inserted.update(inserted_rows)
+            rows = {key: value for key, value in rows.items() if key not in inserted_rows}
         memtable.change_all(rows)
 
     def delete(self, table: str, key: bytes) -> bool:
@@ -350,7 +361,7 @@ class WriteTransaction(FlushedTables):
         assert self.hand_over is not None
         if self.changes:
             self.hand_over(self.freeze())
-            self._handed_over = self.changes
+            self._changes_at_part_start = self.changes
         return AppliedView(self._environment, self.memtables)
 
     def freeze(self, forget: bool = False) -> TableChanges:
@@ -363,16 +374,16 @@ class WriteTransaction(FlushedTables):
         }
 
     def begin_entry(self) -> None:
-        self._handed_over = self.changes
+        self._changes_at_part_start = self.changes
 
     def _count_changes(self, rows: int) -> None:
         """Count changed rows, and freeze them in parts if one entry changes very many. A single huge
         dictionary would take twice the time, and would stall all other threads when it is resized or
         freed."""
         self.changes += rows
-        if self.changes - self._handed_over >= ROWS_PER_PART and self.hand_over is not None:
+        if self.changes - self._changes_at_part_start >= ROWS_PER_PART and self.hand_over is not None:
             self.hand_over(self.freeze(forget=True))
-            self._handed_over = self.changes
+            self._changes_at_part_start = self.changes
 
     def mark_flushed(self, flushed: Iterable[TableChanges]) -> None:
         """Drop the oldest immutable memtables, which have been flushed, and switch to a new LMDB snapshot."""
@@ -400,21 +411,21 @@ def _with_created(flushed: Iterator[_Columns], created: Iterator[list[bytes]]) -
     """Merge batches of flushed rows with batches of other keys, whose value in LMDB is None."""
     keys, values = next(flushed, _NO_ROWS)
     for batch in created:
-        new = batch
-        while new and keys:
-            last = min(keys[-1], new[-1])
-            old_count, new_count = bisect_right(keys, last), bisect_right(new, last)
+        new_keys = batch
+        while new_keys and keys:
+            last_key = min(keys[-1], new_keys[-1])
+            flushed_count, new_count = bisect_right(keys, last_key), bisect_right(new_keys, last_key)
             if new_count:
-                rows = dict(zip(keys[:old_count], values, strict=False))
-                merged = sorted([*rows, *new[:new_count]])
-                yield merged, list(map(rows.get, merged))
+                rows = dict(zip(keys[:flushed_count], values, strict=False))
+                merged_keys = sorted([*rows, *new_keys[:new_count]])
+                yield merged_keys, list(map(rows.get, merged_keys))
             else:
                 yield keys, values
-            new, keys, values = new[new_count:], keys[old_count:], values[old_count:]
+            new_keys, keys, values = new_keys[new_count:], keys[flushed_count:], values[flushed_count:]
             if not keys:
                 keys, values = next(flushed, _NO_ROWS)
-        if new:
-            yield new, [None] * len(new)
+        if new_keys:
+            yield new_keys, [None] * len(new_keys)
     if keys:
         yield keys, values
     yield from flushed

@@ -100,7 +100,7 @@ def test_a_large_flush_takes_few_samples(large, value, offset):
     buffer = ChangeBuffer(large.data, lambda table, rest, pause: written.update(rest.changed))
     transaction = large.data.write_transaction()
     cursor = Mock(wraps=transaction.cursor(large.data.handles["keys"]))
-    large.data._writing = Mock(wraps=transaction, cursor=lambda handle: nullcontext(cursor))
+    large.data._open_write = Mock(wraps=transaction, cursor=lambda handle: nullcontext(cursor))
     buffer.write("keys", ImmutableMemtable({}, rows, {}), lambda: None)
     assert written == rows
     assert 0 < cursor.set_range.call_count <= 64
