@@ -60,7 +60,7 @@ def daemon_row(field):
     value = "" if about["parse"] is configuration.boolean else f" {about['metavar']}"
     shown = "required" if default is dataclasses.MISSING else ""
     if not (shown or default in (None, (), "")):
-        shown = f"`{configuration._shown(default)}`"
+        shown = f"`{configuration._value_text(default)}`"
     return [f"`--{about['flag']}{value}`", shown, text(about["help"])]
 
 

@@ -60,10 +60,10 @@ class Alarms:
         self._node = node
         self._links = links
         self._store = store
-        self._exchanging = trio.Lock()
+        self._exchange_lock = trio.Lock()
         """Allows one call to the leader at a time, or an older reply could overwrite a newer one."""
-        self._was_raised = False
-        self._others: dict[int, float] = {}
+        self._was_out_of_space = False
+        self._others_out_of_space: dict[int, float] = {}
         """Other members' NOSPACE alarms, with their expiry times."""
         self._others_reclaiming: dict[int, float] = {}
         """The other members for which writes are stalled while they reclaim space, with expiry times. Known
@@ -74,7 +74,7 @@ class Alarms:
         self._others_cluster_wide: dict[int, float] = {}
         """The other members that hold the cluster-wide alarm, with expiry times. Known only to the leader."""
         self._others_corrupt: dict[int, float] = {}
-        self._undecided: dict[int, float] = {}
+        self._others_undecided: dict[int, float] = {}
         """The members whose verdict is UNDECIDED, with expiry times. Known only to the leader."""
         self._reporters: set[int] = set()
         """The members that have reported to this node. It is filled only until `are_known` is true."""
@@ -88,7 +88,8 @@ class Alarms:
         """Raise CORRUPT if an entry was inconsistent with the tables. Such an entry is always applied in a
         worker thread, so this may block. The alarm is then durable before the entry is flushed, and in force
         before anything reads the entry's effects."""
-        divergence, alarm = applied.divergence, self.own_data
+        divergence = applied.divergence
+        alarm = self.own_data
         if divergence is None or alarm.has_diverged or alarm.verdict == peer_pb2.DIFFERS:
             return
         alarm.judge(peer_pb2.UNDECIDED if divergence.is_ahead else peer_pb2.DIFFERS, has_diverged=True)
@@ -107,14 +108,14 @@ class Alarms:
             space = await trio.to_thread.run_sync(self._store.space)
             self._check_space(space)
             await self.exchange()
-            is_learning = not self.are_known and self._node.has_leader
-            with trio.move_on_after(RETRY_S if is_learning else self.own.check_after_s(space)):
+            awaits_reports = not self.are_known and self._node.has_leader
+            with trio.move_on_after(RETRY_S if awaits_reports else self.own.check_after_s(space)):
                 await changed.wait()
-                if self.are_known and not self._has_any():
+                if self.are_known and not self._has_any_alarm():
                     # With no alarm to report, let the new leader handle its first writes first.
                     await trio.sleep(RETRY_S)
 
-    def _has_any(self) -> bool:
+    def _has_any_alarm(self) -> bool:
         return bool(self.raised() or self.corrupt() or self.own.is_reclaiming or self._node.health.condition)
 
     @property
@@ -133,14 +134,15 @@ class Alarms:
     def _has_first_reports(self) -> bool:
         """True if this node is the leader, and has waited long enough for the first reports: either a
         majority including all connected voters has reported, or `FIRST_REPORTS_S` has passed."""
-        node, now = self._node, current_time()
+        node = self._node
+        now = current_time()
         if not node.is_leader:
             self._reports_due_at = math.inf
             return False
         self._reports_due_at = min(self._reports_due_at, now + FIRST_REPORTS_S)
-        silent = set(node.voters) - self._reporters - {node.node_id}
-        has_majority = len(node.voters) - len(silent) >= majority(len(node.voters))
-        is_complete = has_majority and not any(self._links.connected().get(voter) for voter in silent)
+        silent_voters = set(node.voters) - self._reporters - {node.node_id}
+        has_majority = len(node.voters) - len(silent_voters) >= majority(len(node.voters))
+        is_complete = has_majority and not any(self._links.connected().get(voter) for voter in silent_voters)
         return is_complete or now >= self._reports_due_at
 
     def raised(self) -> list[int]:
@@ -149,17 +151,19 @@ class Alarms:
         is_cluster_wide = self._holds_cluster_wide or any(
             until > now for until in self._others_cluster_wide.values()
         )
-        members = self._with_own(self.own.is_raised, self._others)
+        members = self._members_with(self.own.is_raised, self._others_out_of_space)
         return [CLUSTER_WIDE, *members] if is_cluster_wide and CLUSTER_WIDE not in members else members
 
     def corrupt(self) -> list[int]:
         """Return the members known to have a CORRUPT alarm."""
-        return self._with_own(self.own_data.is_raised, self._others_corrupt)
+        return self._members_with(self.own_data.is_raised, self._others_corrupt)
 
-    def _on_reserve(self) -> list[int]:
-        return self._with_own(self.own.is_on_reserve, self._others_on_reserve)
+    def _members_on_reserve(self) -> list[int]:
+        return self._members_with(self.own.is_on_reserve, self._others_on_reserve)
 
-    def _with_own(self, is_own: bool, others: Mapping[int, float]) -> list[int]:
+    def _members_with(self, is_own: bool, others: Mapping[int, float]) -> list[int]:
+        """Return the members that have one kind of alarm: this member if `is_own`, and those `others` whose
+        entries have not expired."""
         now = awake_time()
         own = [self._node.node_id] if is_own else []
         return sorted([*own, *(member for member, until in others.items() if until > now)])
@@ -167,11 +171,11 @@ class Alarms:
     async def exchange(self) -> None:
         """Report this member's alarms to the leader, and learn the others'. If the leader does not answer,
         the next periodic report makes up for it."""
-        async with self._exchanging:
+        async with self._exchange_lock:
             state = self._node.soft_state
             if state.leader is not None and not self._node.is_leader:
                 await self._report(state.leader)
-        self._publish()
+        self._update_gates()
 
     async def _report(self, leader: int) -> None:
         own_id = self._node.node_id
@@ -182,7 +186,7 @@ class Alarms:
             return
         if not reply.not_leader:
             until = awake_time() + config.ALARM_TTL_S
-            self._others = {member: until for member in reply.raised if member != own_id}
+            self._others_out_of_space = {member: until for member in reply.raised if member != own_id}
             self._others_corrupt = {member: until for member in reply.corrupt if member != own_id}
             self._others_on_reserve = {member: until for member in reply.on_reserve if member != own_id}
             self._others_cluster_wide = {}
@@ -215,28 +219,32 @@ class Alarms:
         elif not self._node.is_leader:
             return peer_pb2.AlarmReply(not_leader=True)
         else:
-            until = awake_time() + config.ALARM_TTL_S
-            for alarms, is_raised in (
-                (self._others, request.is_raised),
-                (self._others_reclaiming, request.is_reclaiming),
-                (self._others_on_reserve, request.is_on_reserve),
-                (self._others_cluster_wide, request.keeps_common),
-                (self._others_corrupt, request.verdict != peer_pb2.AGREES),
-                (self._undecided, request.verdict == peer_pb2.UNDECIDED),
-            ):
-                alarms.pop(request.sender, None)
-                if is_raised:
-                    alarms[request.sender] = until
-            if not self.are_known:
-                self._reporters.add(request.sender)
-                self._publish()
-                # The sender assumes that the reply lists all alarms, so wait for the other reports.
-                with trio.move_on_after(FIRST_REPORTS_S):
-                    await self._node.gates.alarms_known.wait()
-        self._publish()
+            await self._take_report(request)
+        self._update_gates()
         return peer_pb2.AlarmReply(
-            raised=self.raised(), corrupt=self.corrupt(), on_reserve=self._on_reserve()
+            raised=self.raised(), corrupt=self.corrupt(), on_reserve=self._members_on_reserve()
         )
+
+    async def _take_report(self, request: peer_pb2.AlarmRequest) -> None:
+        """On the leader: record the alarms that a member reports."""
+        until = awake_time() + config.ALARM_TTL_S
+        for alarms, is_raised in (
+            (self._others_out_of_space, request.is_raised),
+            (self._others_reclaiming, request.is_reclaiming),
+            (self._others_on_reserve, request.is_on_reserve),
+            (self._others_cluster_wide, request.keeps_common),
+            (self._others_corrupt, request.verdict != peer_pb2.AGREES),
+            (self._others_undecided, request.verdict == peer_pb2.UNDECIDED),
+        ):
+            alarms.pop(request.sender, None)
+            if is_raised:
+                alarms[request.sender] = until
+        if not self.are_known:
+            self._reporters.add(request.sender)
+            self._update_gates()
+            # The sender assumes that the reply lists all alarms, so wait for the other reports.
+            with trio.move_on_after(FIRST_REPORTS_S):
+                await self._node.gates.alarms_known.wait()
 
     async def judge(self, member: int, verdict: peer_pb2.Verdict.ValueType, deadline: float) -> None:
         """Tell a member, possibly this one, whether its data is correct. That member then raises or clears
@@ -244,8 +252,8 @@ class Alarms:
         if member == self._node.node_id:
             await self._accept_verdict(verdict)
         else:
-            report = peer_pb2.AlarmRequest(action=peer_pb2.AlarmRequest.JUDGE, verdict=verdict)
-            await self._links.alarm(member, report, deadline)
+            request = peer_pb2.AlarmRequest(action=peer_pb2.AlarmRequest.JUDGE, verdict=verdict)
+            await self._links.alarm(member, request, deadline)
             await self.exchange()
 
     async def _accept_verdict(self, verdict: peer_pb2.Verdict.ValueType) -> None:
@@ -255,17 +263,17 @@ class Alarms:
                 await self._flush_log()
             await trio.to_thread.run_sync(self.own_data.judge, verdict)
             emit = log.info if verdict == peer_pb2.AGREES else log.error
-            emit(_EVENTS[verdict])
+            emit(_VERDICT_EVENTS[verdict])
         await self.exchange()
 
     async def _flush_log(self) -> None:
         """Wait until the entries that are in the log now have been applied and flushed. They were evaluated
         before the divergence was known, so applying one of them later would raise the alarm again."""
-        flushed = Read(read_nothing, needs_flush=True, internal=True, deadline=current_time() + ATTEMPT_S)
-        flushed.min_applied_index = self._node.last_index
+        barrier = Read(read_nothing, needs_flush=True, internal=True, deadline=current_time() + ATTEMPT_S)
+        barrier.min_applied_index = self._node.last_index
         # An operator must be able to clear the alarm without a quorum. At worst, it is raised again.
         with suppress(Status):
-            await run_read(self._node.read, flushed)
+            await run_read(self._node.read, barrier)
 
     async def order(self, *, raised: bool) -> None:
         """Raise or clear this member's NOSPACE alarm for an operator, and report that to the leader if it is
@@ -301,7 +309,7 @@ class Alarms:
     def _drop_cluster_wide(self) -> None:
         self._holds_cluster_wide = False
         self._others_cluster_wide.clear()
-        self._others.pop(CLUSTER_WIDE, None)
+        self._others_out_of_space.pop(CLUSTER_WIDE, None)
 
     def can_compact(self, space: Space) -> bool:
         """True if a running or an automatic compaction may still free some of this member's space."""
@@ -323,30 +331,33 @@ class Alarms:
             is_dispensable=self._node.health.is_dispensable(self._node.node_id, counts_slow=can_wait),
         )
         self._node.health.note(HealthCondition.FULL_DISK, self.own.is_disk_full)
-        self._publish()
-        if self.own.is_raised is not self._was_raised:
-            self._was_raised = self.own.is_raised
-            emit, event = (
-                (log.warning, "this member is out of space: the cluster is rejecting new data")
-                if self._was_raised
-                else (log.info, "this member has enough space again")
-            )
-            emit(event, used=space.used_bytes, quota=self.own.quota_bytes, free=space.free_bytes)
+        self._update_gates()
+        if self.own.is_raised is not self._was_out_of_space:
+            self._was_out_of_space = self.own.is_raised
+            sizes = {"used": space.used_bytes, "quota": self.own.quota_bytes, "free": space.free_bytes}
+            if self.own.is_raised:
+                log.warning("this member is out of space: the cluster is rejecting new data", **sizes)
+            else:
+                log.info("this member has enough space again", **sizes)
 
-    def _publish(self) -> None:
-        node, verdict = self._node, self.own_data.verdict
+    def _update_gates(self) -> None:
+        """Make the node's handling of writes and reads follow the known alarms."""
+        node = self._node
+        verdict = self.own_data.verdict
         if not self.are_known and self._has_first_reports():
             node.gates.alarms_known.set()
         # Learners do not count: they can still be replaced by a node with more space.
         node.gates.lacks_space = not {CLUSTER_WIDE, *node.voters}.isdisjoint(self.raised())
-        node.reserve.set_in_use(not set(node.voters).isdisjoint(self._on_reserve()))
-        reclaiming = self._with_own(self.own.is_reclaiming, self._others_reclaiming)
+        node.reserve.set_in_use(not set(node.voters).isdisjoint(self._members_on_reserve()))
+        reclaiming = self._members_with(self.own.is_reclaiming, self._others_reclaiming)
         node.gates.stall_writes(not self.are_known or not set(node.voters).isdisjoint(reclaiming))
-        node.gates.is_corrupt = bool(self._with_own(verdict == peer_pb2.UNDECIDED, self._undecided))
+        node.gates.is_corrupt = bool(
+            self._members_with(verdict == peer_pb2.UNDECIDED, self._others_undecided)
+        )
         self._publish_own_verdict()
 
 
-_EVENTS: Final = {
+_VERDICT_EVENTS: Final = {
     peer_pb2.AGREES: "this member's data is considered correct again",
     peer_pb2.DIFFERS: (
         "this member's data differs from the other members': it will not serve reads until it has fetched "

@@ -80,10 +80,10 @@ class CorruptionCheck:
         self._fetcher = fetcher
         self._store = store
         self._interval_s = interval_s
-        self._hashing = trio.Lock()
+        self._hashing_lock = trio.Lock()
         self._has_damage = False
-        self._is_saved = False
-        node.reads.on_corruption = self._damage_found
+        self._has_saved_own_data = False
+        node.reads.on_corruption = self._on_damage_found
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -92,18 +92,21 @@ class CorruptionCheck:
                 nursery.start_soon(self._compare_regularly)
 
     async def _compare_regularly(self) -> None:
-        compared_at, arrivals = current_time(), 0
+        compared_at = current_time()
+        checked_arrivals = 0
         while True:
             await trio.sleep(min(self._interval_s, HOUSEKEEPING_S))
-            has_returned = self._links.arrivals > arrivals
-            interval_s = min(self._interval_s, RECONNECT_COMPARE_INTERVAL_S if has_returned else math.inf)
+            has_member_reconnected = self._links.arrivals > checked_arrivals
+            interval_s = min(
+                self._interval_s, RECONNECT_COMPARE_INTERVAL_S if has_member_reconnected else math.inf
+            )
             is_due = current_time() >= compared_at + interval_s
             if is_due:
                 compared_at = current_time()
-            arrived = self._links.arrivals
+            current_arrivals = self._links.arrivals
             if self._node.is_leader and (is_due or self._alarms.corrupt()) and await self.compare():
                 # The reconnection counts as checked only once every voter has answered.
-                arrivals = arrived
+                checked_arrivals = current_arrivals
 
     async def compare(self) -> bool:
         """Compare the voters' hashes and deliver the verdicts. Return True if all voters answered."""
@@ -119,7 +122,8 @@ class CorruptionCheck:
                 return False
             hashes = {member: answer for member, answer in answers.items() if not isinstance(answer, Status)}
             is_compacted = any(errors.COMPACTED.matches(failure) for failure in failures.values())
-            if not is_compacted and len({compacted for compacted, _ in {*hashes.values()} - {_DAMAGED}}) <= 1:
+            compacted_revisions = {compacted for compacted, _ in set(hashes.values()) - {_DAMAGED}}
+            if not is_compacted and len(compacted_revisions) <= 1:
                 await self._deliver_verdicts(verdicts(voters, hashes), revision)
                 return not failures
         log.info(
@@ -150,9 +154,9 @@ class CorruptionCheck:
     async def _deliver_verdicts(self, by_member: Mapping[int, Verdict.ValueType], revision: int) -> None:
         if len(by_member) > 1 and set(by_member.values()) == {AGREES}:
             log.info("the members' data is consistent", revision=revision, members=len(by_member))
-        known = self._alarms.corrupt()
+        corrupt_members = self._alarms.corrupt()
         for member, verdict in by_member.items():
-            if verdict != AGREES or member in known:
+            if verdict != AGREES or member in corrupt_members:
                 try:
                     await self._alarms.judge(member, verdict, current_time() + ATTEMPT_S)
                 except Status as failed:
@@ -163,32 +167,33 @@ class CorruptionCheck:
     async def hash(self, revision: int, deadline: float) -> KeyValueHash:
         """Compute this member's HashKV in small steps with pauses, so as not to delay other requests. Raises
         Status, with DATA_LOSS if a record is corrupt or the member has diverged."""
-        history, results = HistoryHash(revision), list[KeyValueHash]()
+        history = HistoryHash(revision)
+        results: list[KeyValueHash] = []
 
         def step(reader: Reader, budget: Budget) -> bytes:
             if self._alarms.own_data.has_diverged:
                 raise errors.CORRUPT.status()
             try:
-                done = history.step(reader)
+                final_hash = history.step(reader)
             except CorruptRecord as damaged:
                 # If the error propagated, it would stop this node, and perhaps others at the same time.
                 log.error("a record is damaged", reason=damaged.text)
                 raise Status(errors.DATA_LOSS, damaged.text) from damaged
-            if done is not None:
-                results.append(done)
+            if final_hash is not None:
+                results.append(final_hash)
             return b""
 
-        async with self._hashing:
+        async with self._hashing_lock:
             # The first read is linearizable, so it covers what the leader had when it asked.
             read = Read(step, cost=Cost.SCAN, needs_flush=True, internal=True, deadline=deadline)
             while not results:
-                began = current_time()
+                began_at = current_time()
                 await run_read(self._node.read, read)
-                await trio.sleep(COMPARISON_PAUSES * (current_time() - began))
+                await trio.sleep(COMPARISON_PAUSES * (current_time() - began_at))
                 read = Read(step, linearizable=False, cost=Cost.SCAN, internal=True, deadline=deadline)
         return results[0]
 
-    def _damage_found(self, damaged: CorruptRecord) -> None:
+    def _on_damage_found(self, damaged: CorruptRecord) -> None:
         """Schedule a repair, during which this member keeps voting. Raises the error if there is no other
         voter."""
         if set(self._node.voters) <= {self._node.node_id}:
@@ -206,11 +211,12 @@ class CorruptionCheck:
                 await alarms.judge(node.node_id, DIFFERS, math.inf)
             if alarms.own_data.verdict != DIFFERS:
                 continue
-            corrupt_members, leader = alarms.corrupt(), node.soft_state.leader
-            healthy = [voter for voter in node.voters if voter not in corrupt_members]
-            if node.is_leader and healthy:
-                node.transfer_leadership(random.choice(healthy))
-            elif leader in healthy:
+            corrupt_members = alarms.corrupt()
+            leader = node.soft_state.leader
+            healthy_voters = [voter for voter in node.voters if voter not in corrupt_members]
+            if node.is_leader and healthy_voters:
+                node.transfer_leadership(random.choice(healthy_voters))
+            elif leader in healthy_voters:
                 await self._save_own_data()
                 # The fetched tables must reach at least this node's flushed index, because the log cannot go
                 # back.
@@ -218,13 +224,13 @@ class CorruptionCheck:
 
     async def _save_own_data(self) -> None:
         """Back up the tables before replacing them, because the majority may be the side that is wrong."""
-        if self._is_saved or self._has_damage or self._alarms.own_data.has_diverged:
+        if self._has_saved_own_data or self._has_damage or self._alarms.own_data.has_diverged:
             return
-        self._is_saved = True
-        flushed = Read(read_nothing, linearizable=False, needs_flush=True, internal=True)
-        flushed.min_applied_index = self._node.tables.applied_index
+        self._has_saved_own_data = True
+        barrier = Read(read_nothing, linearizable=False, needs_flush=True, internal=True)
+        barrier.min_applied_index = self._node.tables.applied_index
         try:
-            await run_read(self._node.read, flushed)
+            await run_read(self._node.read, barrier)
             path = await trio.to_thread.run_sync(_save_snapshot, self._store)
         except (Status, CorruptRecord, OSError) as error:
             log.error("the data being replaced could not be saved", reason=str(error))
@@ -249,13 +255,13 @@ def _save_snapshot(store: Store) -> Path:
 def verdicts(voters: Collection[int], hashes: Mapping[int, MemberHash]) -> dict[int, Verdict.ValueType]:
     """Return a verdict for each voter that answered. A hash is correct if a majority of all voters has it, or
     if all other answers report damaged records. Return no verdicts if too few voters answered."""
-    counted = Counter(digest for digest in hashes.values() if digest != _DAMAGED)
-    if not counted:
+    members_per_hash = Counter(digest for digest in hashes.values() if digest != _DAMAGED)
+    if not members_per_hash:
         return {}
-    correct, count = counted.most_common(1)[0]
+    commonest_hash, count = members_per_hash.most_common(1)[0]
     if count < majority(len(voters)):
-        if len(counted) > 1:
+        if len(members_per_hash) > 1:
             return dict.fromkeys(hashes, UNDECIDED)
         if len(hashes) == count:
             return {}
-    return {member: AGREES if digest == correct else DIFFERS for member, digest in hashes.items()}
+    return {member: AGREES if digest == commonest_hash else DIFFERS for member, digest in hashes.items()}

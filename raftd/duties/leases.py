@@ -57,10 +57,11 @@ RESERVE_CHECKPOINTS_MAX: Final = 64
 
 class Leases:
     """`_countdown` is the countdown for `_term`. Lease changes that are applied between the term's no-op and
-    the end of loading are kept in `_buffered` and replayed afterwards. Replaying a change that the load
-    already included is harmless.
+    the end of loading are kept in `_buffered_changes` and replayed afterwards. Replaying a change that the
+    load already included is harmless.
 
-    After an unexpected error the countdown is loaded again, and inherits its deadlines from `_discarded`.
+    After an unexpected error the countdown is loaded again, and inherits its deadlines from
+    `_discarded_countdown`.
     """
 
     def __init__(self, node: Node, election_timeout_ms: int) -> None:
@@ -68,20 +69,22 @@ class Leases:
         self._grace_ms = election_timeout_ms
         self._term = 0
         self._countdown: LeaseCountdown | None = None
-        self._discarded: LeaseCountdown | None = None
-        self._loads = 0
+        self._discarded_countdown: LeaseCountdown | None = None
+        self._load_requests = 0
         """Counts the requests to load the leases, so that the result of a load that began before the latest
         request is dropped."""
-        self._buffered: list[LeaseChange] = []
-        self._term_began_ms = self._logged_ms = 0
+        self._buffered_changes: list[LeaseChange] = []
+        self._term_began_ms = self._log_time_ms = 0
         """The log's cluster time at the no-op of `_term`, and at the last applied entry."""
         self._has_checkpoint = False
         """True if a checkpoint is known to be applied."""
-        self._unrecorded: dict[int, None] = {}
+        self._awaiting_checkpoint: dict[int, None] = {}
         """The leases whose renewals wait for a checkpoint."""
-        self._recording: set[int] = set()
+        self._in_checkpoints: set[int] = set()
         """The leases in the checkpoints that are in flight."""
-        self._reserve_checkpoints = self._checkpoints_in_flight = 0
+        self._reserve_checkpoints = 0
+        """The checkpoints written since the journal's reserve came into use."""
+        self._checkpoints_in_flight = 0
         self._is_expiring = False
         self._changed = trio.Event()
         node.follow(self._on_applied, self._rebuild)
@@ -110,26 +113,29 @@ class Leases:
         await run_read(self._node.read, Read(read_nothing, confirms_only=True, deadline=deadline))
         if countdown is not self._countdown_of(term):
             return None
-        now_ms, renewed_ms = self._countdown_time_ms(), self._node.cluster_time_ms()
+        now_ms = self._countdown_time_ms()
+        renewed_ms = self._node.cluster_time_ms()
         if not renew:
             return [countdown.remaining_s(lease_id, now_ms) for lease_id in ids]
         ttls = [countdown.renew(lease_id, now_ms) for lease_id in ids]
         if not countdown.has_long_leases:
             return ttls
-        if pending := countdown.unrecorded(ids, renewed_ms):
-            self._unrecorded.update(
-                dict.fromkeys(lease_id for lease_id in pending if lease_id not in self._recording)
+        if unrecorded_ids := countdown.unrecorded(ids, renewed_ms):
+            self._awaiting_checkpoint.update(
+                dict.fromkeys(lease_id for lease_id in unrecorded_ids if lease_id not in self._in_checkpoints)
             )
             self._notify()
             with trio.move_on_at(current_time() + CHECKPOINT_WAIT_S):
-                while pending and countdown is self._countdown_of(term):
+                while unrecorded_ids and countdown is self._countdown_of(term):
                     await self._changed.wait()
-                    pending = countdown.unrecorded(pending, renewed_ms)
+                    unrecorded_ids = countdown.unrecorded(unrecorded_ids, renewed_ms)
         # If the term has changed, the new countdown may have been loaded before the checkpoint was applied.
         if countdown is not self._countdown_of(term):
             return None
-        waiting = set(pending)
-        return [PENDING_TTL if lease_id in waiting else ttl for lease_id, ttl in zip(ids, ttls, strict=True)]
+        pending_ids = set(unrecorded_ids)
+        return [
+            PENDING_TTL if lease_id in pending_ids else ttl for lease_id, ttl in zip(ids, ttls, strict=True)
+        ]
 
     def renew_now(self, ids: Sequence[int]) -> None:
         """Restart these countdowns without confirming the leadership. Only for tests that skip time."""
@@ -147,6 +153,7 @@ class Leases:
         return due_ms is None or due_ms > self._countdown_time_ms()
 
     def _countdown_time_ms(self) -> int:
+        """Return the cluster time, plus the time for which it has stood still."""
         return self._node.cluster_time_ms() + self._node.held_time_ms()
 
     async def _countdown_when_loaded(self, term: int, deadline: float) -> LeaseCountdown | None:
@@ -166,12 +173,12 @@ class Leases:
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
         node = self._node
-        self._logged_ms = applied.cluster_time_ms
+        self._log_time_ms = applied.cluster_time_ms
         if self._is_own_noop(entry):
             self._begin_term(entry.term)
         elif applied.lease_changes and self._term == node.term and node.is_leader:
             if self._countdown is None:
-                self._buffered += applied.lease_changes
+                self._buffered_changes += applied.lease_changes
             else:
                 self._apply_changes(self._countdown, applied.lease_changes)
 
@@ -185,23 +192,26 @@ class Leases:
         return entry.kind is EntryKind.NOOP and self._node.is_leader and entry.term == self._node.term
 
     def _begin_term(self, term: int) -> None:
-        self._term, self._term_began_ms = term, self._logged_ms
-        self._countdown = self._discarded = None
+        self._term, self._term_began_ms = term, self._log_time_ms
+        self._countdown = self._discarded_countdown = None
         self._load_again()
 
     def _load_again(self) -> None:
         if self._countdown is not None:
-            self._countdown, self._discarded = None, self._countdown
-        self._buffered, self._unrecorded, self._recording = [], {}, set()
-        self._loads += 1
+            self._discarded_countdown = self._countdown
+            self._countdown = None
+        self._buffered_changes = []
+        self._awaiting_checkpoint = {}
+        self._in_checkpoints = set()
+        self._load_requests += 1
         self._notify()
 
     def _apply_changes(self, countdown: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
-        before = countdown.due_at_ms(), countdown.has_long_leases
+        schedule_before = countdown.due_at_ms(), countdown.has_long_leases
         now_ms = self._countdown_time_ms()
         for change in changes:
             countdown.follow(change, now_ms)
-        if (countdown.due_at_ms(), countdown.has_long_leases) != before:
+        if (countdown.due_at_ms(), countdown.has_long_leases) != schedule_before:
             self._notify()
 
     def _notify(self) -> None:
@@ -211,14 +221,17 @@ class Leases:
     async def _load_when_leading(self) -> None:
         node = self._node
         while True:
-            changed, loads = self._changed, self._loads
+            changed = self._changed
+            requests_before_load = self._load_requests
             if self._countdown is not None or not (node.is_leader and node.term == self._term):
                 await changed.wait()
                 continue
             countdown = await self._load()
-            if countdown is not None and loads == self._loads:
-                self._apply_changes(countdown, self._buffered)
-                self._countdown, self._discarded, self._buffered = countdown, None, []
+            if countdown is not None and requests_before_load == self._load_requests:
+                self._apply_changes(countdown, self._buffered_changes)
+                self._countdown = countdown
+                self._discarded_countdown = None
+                self._buffered_changes = []
                 self._notify()
 
     async def _load(self) -> LeaseCountdown | None:
@@ -226,7 +239,9 @@ class Leases:
         failure."""
         loaded: list[tuple[LeaseCountdown, bool]] = []
         machine = self._node.state_machine
-        now_ms, held_ms, discarded = self._node.cluster_time_ms(), self._node.held_time_ms(), self._discarded
+        now_ms = self._node.cluster_time_ms()
+        held_ms = self._node.held_time_ms()
+        discarded = self._discarded_countdown
 
         def load(reader: Reader, budget: Budget) -> bytes:
             first_checkpoint_ms = machine.first_checkpoint_ms(reader)
@@ -269,18 +284,20 @@ class Leases:
                 self._reserve_checkpoints = 0
             # Checkpoints overlap, so that renewals do not queue behind a slow one. The exception is a
             # checkpoint that is filled up with other leases, since it may cover those renewals too.
-            may_overlap = self._unrecorded and not self._fills_blocks
+            may_overlap = self._awaiting_checkpoint and not self._fills_blocks
             is_busy = self._checkpoints_in_flight >= (CHECKPOINTS_IN_FLIGHT_MAX if may_overlap else 1)
             if countdown is None or not countdown.has_long_leases or is_busy:
                 await changed.wait()
-            elif not self._unrecorded and (wait_ms := self._next_checkpoint_in_ms()) > 0:
+            elif not self._awaiting_checkpoint and (wait_ms := self._next_checkpoint_in_ms()) > 0:
                 with trio.move_on_after(wait_ms / 1000):
                     await changed.wait()
             elif self._reserve_checkpoints >= RESERVE_CHECKPOINTS_MAX:
                 await reserve.wait_for_space()
             else:
                 self._checkpoints_in_flight += 1
-                tasks.start_soon(self._checkpoint, countdown, self._take_renewals(countdown), self._recording)
+                tasks.start_soon(
+                    self._checkpoint, countdown, self._take_renewals(countdown), self._in_checkpoints
+                )
 
     @property
     def _fills_blocks(self) -> bool:
@@ -289,30 +306,33 @@ class Leases:
         return self._node.reserve.is_in_use or not self._has_checkpoint
 
     def _take_renewals(self, countdown: LeaseCountdown) -> list[int]:
-        renewed = list(islice(self._unrecorded, COMMANDS_AT_ONCE))
+        lease_ids = list(islice(self._awaiting_checkpoint, COMMANDS_AT_ONCE))
         if self._fills_blocks:
-            others = countdown.any_unrecorded(self._node.cluster_time_ms(), LEASES_PER_BLOCK)
-            renewed = list(dict.fromkeys(renewed + others))[:LEASES_PER_BLOCK]
-        for lease_id in renewed:
-            self._unrecorded.pop(lease_id, None)
-        self._recording.update(renewed)
-        return renewed
+            filler_ids = countdown.any_unrecorded(self._node.cluster_time_ms(), LEASES_PER_BLOCK)
+            lease_ids = list(dict.fromkeys(lease_ids + filler_ids))[:LEASES_PER_BLOCK]
+        for lease_id in lease_ids:
+            self._awaiting_checkpoint.pop(lease_id, None)
+        self._in_checkpoints.update(lease_ids)
+        return lease_ids
 
-    async def _checkpoint(self, countdown: LeaseCountdown, renewed: list[int], recording: set[int]) -> None:
+    async def _checkpoint(
+        self, countdown: LeaseCountdown, lease_ids: list[int], in_checkpoints: set[int]
+    ) -> None:
         """Record the cluster time and these renewals, however long the commit takes."""
         now_ms = self._node.cluster_time_ms()
         try:
             result = await execute(
-                self._node, single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, renewed)))
+                self._node, single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, lease_ids)))
             )
             if isinstance(result, Refusal) or result.code != OK:
                 await trio.sleep(RETRY_S)  # the clients will retry their renewals
             else:
                 self._has_checkpoint = True
-                self._reserve_checkpoints += self._node.reserve.is_in_use
-                countdown.on_recorded(renewed, now_ms)
+                if self._node.reserve.is_in_use:
+                    self._reserve_checkpoints += 1
+                countdown.on_recorded(lease_ids, now_ms)
         finally:
-            recording.difference_update(renewed)
+            in_checkpoints.difference_update(lease_ids)
             self._checkpoints_in_flight -= 1
             self._notify()
 
@@ -322,9 +342,9 @@ class Leases:
             return CHECKPOINT_INTERVAL_MIN_MS
         if not self._has_checkpoint:
             return 0
-        led_ms = self._logged_ms - self._term_began_ms
+        led_ms = self._log_time_ms - self._term_began_ms
         interval_ms = min(max(led_ms, CHECKPOINT_INTERVAL_MIN_MS), CHECKPOINT_INTERVAL_MAX_MS)
-        return self._logged_ms + interval_ms - self._node.cluster_time_ms()
+        return self._log_time_ms + interval_ms - self._node.cluster_time_ms()
 
     # Expiry.
 
@@ -343,16 +363,16 @@ class Leases:
                 with trio.move_on_after((due_ms - now_ms) / 1000):
                     await changed.wait()
                 continue
-            due = countdown.take_due(now_ms, MAX_EXPIRED_LEASES)
-            if due:
+            due_leases = countdown.take_due(now_ms, MAX_EXPIRED_LEASES)
+            if due_leases:
                 node.reserve.spend_ration()
-                await self._expire(countdown, due, self._term)
+                await self._expire(countdown, due_leases, self._term)
             else:
                 await trio.lowlevel.checkpoint()
 
-    async def _expire(self, countdown: LeaseCountdown, due: Sequence[Lease], term: int) -> None:
+    async def _expire(self, countdown: LeaseCountdown, due_leases: Sequence[Lease], term: int) -> None:
         expiry = session_pb2.LeaseExpiry(term=term)
-        for lease in due:
+        for lease in due_leases:
             expiry.leases.add(id=lease.id, grant=lease.grant)
         command = single(Kind.LEASE_EXPIRE, expiry.SerializeToString())
         self._is_expiring = True
@@ -361,8 +381,8 @@ class Leases:
                 with trio.move_on_after(RETRY_S):
                     await self._node.soft_state_changed.wait()
             else:
-                log.info("leases expired", count=len(due))
-                due = ()
+                log.info("leases expired", count=len(due_leases))
+                due_leases = ()  # nothing to put back
         finally:
             self._is_expiring = False
-            countdown.put_back(due, self._countdown_time_ms())
+            countdown.put_back(due_leases, self._countdown_time_ms())

@@ -51,6 +51,8 @@ type _Attempt = Callable[[MemberChange, float], Awaitable[MemberChangeReply | No
 
 
 class MemberChanges:
+    """`execute` makes one change, and `run` does the background work."""
+
     def __init__(
         self,
         node: Node,
@@ -66,18 +68,19 @@ class MemberChanges:
         self._links = links
         self._election_timeout_ticks = election_timeout_ms // config.TICK_MS
         self._replace_after_ms = math.ceil(replace_after_s * 1000)
-        self._asked_at: dict[int, float] = {}
+        self._join_asked_at: dict[int, float] = {}
         """When each member last asked to join. These requests are its only sign of life while it fetches its
         data."""
-        self._announced: dict[int, tuple[float, MemberChange]] = {}
+        self._url_announcements: dict[int, tuple[float, MemberChange]] = {}
         """For each member that has recently announced new URLs for itself: the time, and the announcement."""
-        self._changing = trio.Lock()
+        self._change_lock = trio.Lock()
         self._declaration = membership.cluster.declaration
         self._declared_at = -math.inf
         """When the operator's command for `_declaration` began. For a declaration that another leader
         recorded, it is the time at which this node applied it, or -inf if it was already in the log at
         startup."""
         self._first_new_index = node.last_index + 1
+        """Entries before this one were already in the log at startup."""
         node.follow(self._note_declaration)
 
     def _note_declaration(self, entry: Entry, applied: Applied) -> None:
@@ -89,7 +92,7 @@ class MemberChanges:
     async def run(self) -> None:
         """Run until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._promote)
+            nursery.start_soon(self._promote_joining_members)
             nursery.start_soon(self._record_format)
 
     async def _record_format(self) -> None:
@@ -104,13 +107,13 @@ class MemberChanges:
                 continue
             deadline = current_time() + REQUEST_TIMEOUT_S
             with suppress(Status):  # the next check tries again
-                async with self._changing:
+                async with self._change_lock:
                     await self._wait_for_last_change(deadline)
                     await self._propose_format(deadline)
 
     def _with_announced_format(self) -> ClusterIdentity:
-        cluster, announced = self._membership.cluster, self._links.format_level
-        return replace(cluster, payload_format=0 if announced == COMMANDS_FORMAT else announced)
+        level = self._links.format_level
+        return replace(self._membership.cluster, payload_format=0 if level == COMMANDS_FORMAT else level)
 
     async def _propose_format(self, deadline: float) -> None:
         after = self._with_announced_format()
@@ -120,22 +123,24 @@ class MemberChanges:
                 await self._wait_until_applied(proposed, deadline)
                 log.info("the cluster's format level has changed", format=self._links.format_level)
 
-    async def _promote(self) -> None:
+    async def _promote_joining_members(self) -> None:
         """Promote joining members to voters."""
         while True:
             changed = self._membership.changed
-            joining = [member.id for member in self._membership.members if member.role is MemberRole.JOINING]
-            if not joining:
+            joining_ids = [
+                member.id for member in self._membership.members if member.role is MemberRole.JOINING
+            ]
+            if not joining_ids:
                 await changed.wait()
                 continue
             await trio.sleep(PROMOTION_CHECK_S)
             if not self._node.is_leader:
                 continue
-            for member_id in joining:
-                if member_id in self._caught_up():
-                    promote = MemberChange(action=MemberChange.PROMOTE, id=member_id)
+            for member_id in joining_ids:
+                if member_id in self._caught_up_followers():
+                    promotion = MemberChange(action=MemberChange.PROMOTE, id=member_id)
                     try:
-                        await self.execute(promote, current_time() + REQUEST_TIMEOUT_S)
+                        await self.execute(promotion, current_time() + REQUEST_TIMEOUT_S)
                     except Status as failed:
                         log.warning(
                             "a member has not been promoted yet",
@@ -157,7 +162,7 @@ class MemberChanges:
                 attempt = self._try_removal
             case _:
                 attempt = self._try_change
-        async with self._changing:
+        async with self._change_lock:
             while self._node.is_leader:
                 await self._wait_for_last_change(deadline)
                 self._note_announcement(change)
@@ -171,31 +176,33 @@ class MemberChanges:
         """Record the declared members, unless a command that began after `began_at` has already declared its
         own. The reply then shows the caller that later declaration."""
         if began_at < self._declared_at:
-            return self._reply(0)
+            return self._reply(member_id=0)
         if (reply := await self._try_change(change, deadline)) is not None:
             self._declared_at = began_at
         return reply
 
     async def _try_join(self, change: MemberChange, deadline: float) -> MemberChangeReply | None:
         """Let a node join, and count its request as a sign of life."""
-        after, member_id = self._validate(change)
-        self._asked_at = {member: at for member, at in self._asked_at.items() if after.member(member)}
-        self._asked_at[member_id] = current_time()
+        after, member_id = self._members_after(change)
+        self._join_asked_at = {
+            member: at for member, at in self._join_asked_at.items() if after.member(member)
+        }
+        self._join_asked_at[member_id] = current_time()
         return await self._replicate(change, after, member_id, deadline)
 
     async def _try_removal(self, change: MemberChange, deadline: float) -> MemberChangeReply | None:
         """Remove a member. A leader cannot remove itself, so it hands over, and the caller asks again."""
-        after, member_id = self._validate(change)
+        after, member_id = self._members_after(change)
         if member_id == self._node.node_id:
             await self._transfer_leadership(deadline)
             return MemberChangeReply(not_leader=True)
         return await self._replicate(change, after, member_id, deadline)
 
     async def _try_change(self, change: MemberChange, deadline: float) -> MemberChangeReply | None:
-        after, member_id = self._validate(change)
+        after, member_id = self._members_after(change)
         return await self._replicate(change, after, member_id, deadline)
 
-    def _validate(self, change: MemberChange) -> tuple[ClusterIdentity, int]:
+    def _members_after(self, change: MemberChange) -> tuple[ClusterIdentity, int]:
         """Return the membership after the change, and the id of the affected member. Raises Status."""
         return apply_change(self._membership.cluster, change, self._cluster_view())
 
@@ -204,7 +211,8 @@ class MemberChanges:
     ) -> MemberChangeReply | None:
         """Propose the membership `after`, and wait until it is applied. Return None if nothing was proposed,
         because the leadership has changed or Raft is not ready for another change."""
-        before, term = self._membership.cluster, self._node.term
+        before = self._membership.cluster
+        term = self._node.term
         if after == before:
             return self._reply(member_id)
         if set(before.voters) - set(after.voters):
@@ -230,8 +238,9 @@ class MemberChanges:
                 with trio.move_on_after(PROMOTION_CHECK_S):
                     await self._membership.changed.wait()
 
-    def _awaits_promotion(self, removed: int) -> bool:
-        view, after = self._cluster_view(), self._membership.cluster.without(removed)
+    def _awaits_promotion(self, removed_id: int) -> bool:
+        view = self._cluster_view()
+        after = self._membership.cluster.without(removed_id)
         timeout_ms = self._election_timeout_ticks * config.TICK_MS
         return not has_reachable_majority(after, view) and any(
             member.role is MemberRole.JOINING
@@ -244,11 +253,11 @@ class MemberChanges:
         now = current_time()
         # An update by an operator has no client URLs.
         if change.action == change.UPDATE and change.client_urls:
-            self._announced[change.id] = now, change
-        self._announced = {
-            member: announced
-            for member, announced in self._announced.items()
-            if now - announced[0] < ANNOUNCEMENT_LASTS_S
+            self._url_announcements[change.id] = now, change
+        self._url_announcements = {
+            member: (announced_at, announcement)
+            for member, (announced_at, announcement) in self._url_announcements.items()
+            if now - announced_at < ANNOUNCEMENT_LASTS_S
         }
 
     def _leads_in(self, term: int) -> bool:
@@ -260,8 +269,9 @@ class MemberChanges:
         """Append a test entry, and wait until enough voters of `after` have synced it to show that the
         cluster can do without the removed voter. Raises Status if they do not. Returns early if this node
         stops leading."""
-        node, now = self._node, current_time()
-        term, index = node.term, node.last_index + 1
+        node = self._node
+        now = current_time()
+        term, test_index = node.term, node.last_index + 1
         longest_s = TEST_WRITE_TIMEOUTS * self._election_timeout_ticks * config.TICK_MS / 1000
         deadline = now + min(longest_s, WAIT_SHARE * (deadline - now))
         refusal: Status | None = None
@@ -270,11 +280,17 @@ class MemberChanges:
             nursery.start_soon(execute, self._node, single(Kind.COMPACT_STEP, b""))
             while self._leads_in(term):
                 status = node.raft_status()
-                synced = {follower.node_id: follower.match_index for follower in status.followers}
-                synced[node.node_id] = status.durable_index
-                writers = [member for member, end in synced.items() if end >= index]
+                synced_indexes = {follower.node_id: follower.match_index for follower in status.followers}
+                synced_indexes[node.node_id] = status.durable_index
+                members_with_entry = [
+                    member for member, synced_index in synced_indexes.items() if synced_index >= test_index
+                ]
                 refusal = removal_refusal(
-                    self._membership.cluster, after, self._cluster_view(), writers, is_declared=is_declared
+                    self._membership.cluster,
+                    after,
+                    self._cluster_view(),
+                    members_with_entry,
+                    is_declared=is_declared,
                 )
                 if refusal is None or current_time() >= deadline:
                     break
@@ -302,7 +318,7 @@ class MemberChanges:
         silent_ms = {
             follower.node_id: follower.ticks_since_contact * config.TICK_MS for follower in followers
         }
-        for member_id, asked_at in self._asked_at.items():
+        for member_id, asked_at in self._join_asked_at.items():
             # A joining node asks every REQUEST_TIMEOUT_S, so it counts as silent only once a request is
             # overdue.
             overdue_s = current_time() - asked_at - REQUEST_TIMEOUT_S
@@ -310,21 +326,22 @@ class MemberChanges:
         reachable = [self._node.node_id, *in_contact]
         return ClusterView(
             reachable,
-            self._caught_up(),
+            self._caught_up_followers(),
             new_id,
             silent_ms,
             self._replace_after_ms,
             self._alarms.corrupt(),
-            self._unfit(),
-            moving={member: change for member, (_, change) in self._announced.items()},
+            self._unfit_members(),
+            moving={member: change for member, (_, change) in self._url_announcements.items()},
         )
 
-    def _unfit(self) -> list[int]:
+    def _unfit_members(self) -> list[int]:
         """Return the members that are out of space, or sick."""
         return [*self._alarms.raised(), *self._node.health.conditions()]
 
-    def _caught_up(self) -> list[int]:
-        status, unfit = self._node.raft_status(), self._unfit()
+    def _caught_up_followers(self) -> list[int]:
+        status = self._node.raft_status()
+        unfit = self._unfit_members()
         return [
             follower.node_id
             for follower in status.followers
@@ -356,7 +373,8 @@ class MemberChanges:
     async def _wait_until_applied(self, proposed: Proposed, deadline: float) -> None:
         """Wait until the change is applied. Raises Status with an unknown outcome if leadership is lost
         first."""
-        node, position = self._node, (proposed.index, proposed.term)
+        node = self._node
+        position = proposed.index, proposed.term
         with trio.move_on_at(deadline):
             while self._membership.changed_at != position and self._leads_in(proposed.term):
                 await any_of(self._membership.changed, node.soft_state_changed)
@@ -389,7 +407,7 @@ def _log_change(
         name=member.name if member else "",
     )
     if change.action == change.JOIN and (
-        replaced := [member for member in before.members if not after.member(member.id)]
+        replaced_members := [member for member in before.members if not after.member(member.id)]
     ):
         event = "a node with an empty data directory has replaced an unresponsive member"
-        log.warning(event, name=change.name, former=f"{replaced[0].id:x}")
+        log.warning(event, name=change.name, former=f"{replaced_members[0].id:x}")

@@ -51,7 +51,7 @@ def apply_change(
 ) -> tuple[ClusterIdentity, int]:
     """Return the cluster after the change, and the id of the affected member. Raises Status."""
     if change.action == MemberChange.DECLARE:
-        return _declared(cluster, change), 0
+        return _with_declaration(cluster, change), 0
     if change.generation:
         _check_generation(cluster, change)
     if change.action in (MemberChange.JOIN, MemberChange.REPLACE):
@@ -60,42 +60,42 @@ def apply_change(
         case MemberChange.ADD:
             if change.is_learner:
                 _check_room_for_learner(cluster, view)
-            return _added(cluster, change, view.new_id)
+            return _add_member(cluster, change, view.new_id)
         case MemberChange.JOIN:
-            return _joined(cluster, change, view)
+            return _join_member(cluster, change, view)
         case MemberChange.REPLACE:
-            return _replaced(cluster, change, view)
+            return _replace_member(cluster, change, view)
     member = cluster.member(change.id)
     if member is None:
-        raise _refused(*errors.MEMBER_NOT_FOUND)
+        raise _refusal(*errors.MEMBER_NOT_FOUND)
     match change.action:
         case MemberChange.REMOVE:
             after = cluster.without(member.id)
             _check_majority(after, view)
         case MemberChange.PROMOTE:
             if member.role is MemberRole.VOTER:
-                raise _refused(*errors.MEMBER_NOT_LEARNER)
+                raise _refusal(*errors.MEMBER_NOT_LEARNER)
             if member.id not in view.caught_up:
-                raise _refused(*errors.LEARNER_NOT_READY)
+                raise _refusal(*errors.LEARNER_NOT_READY)
             after = cluster.with_member(replace(member, role=MemberRole.VOTER))
         case _:
             after = _with_new_urls(cluster, change, view.moving)
     return after, member.id
 
 
-def _declared(cluster: ClusterIdentity, change: MemberChange) -> ClusterIdentity:
+def _with_declaration(cluster: ClusterIdentity, change: MemberChange) -> ClusterIdentity:
     members = tuple(sorted(change.declared.items()))
     is_short = all(len(name) + len(url) <= MAX_DECLARED_CHARACTERS for name, url in members)
     if not (is_short and 0 < len(members) <= config.MAX_MEMBERS):
         text = f"raftd: declare 1 to {config.MAX_MEMBERS} members, with names and URLs of a reasonable length"
-        raise _refused(errors.INVALID_ARGUMENT, text)
+        raise _refusal(errors.INVALID_ARGUMENT, text)
     _check_generation(cluster, change)
     return replace(cluster, declaration=Declaration(change.generation + 1, members))
 
 
 def _check_generation(cluster: ClusterIdentity, change: MemberChange) -> None:
     if change.generation != (0 if cluster.declaration is None else cluster.declaration.generation):
-        raise _refused(
+        raise _refusal(
             errors.FAILED_PRECONDITION, "raftd: the declared members have changed: read them again"
         )
 
@@ -104,56 +104,59 @@ def _check_lineage(cluster: ClusterIdentity, change: MemberChange) -> None:
     """Refuse a damaged node whose data belongs to another lineage. After any other answer, the node might
     delete that data."""
     is_unknown_member = change.id != 0 and change.id not in cluster.removed
-    if cluster.member(change.id or change.directory_id) is None and (
-        is_unknown_member or differ(change.cluster_id, cluster.cluster_id)
-    ):
+    is_member = cluster.member(change.id or change.directory_id) is not None
+    if not is_member and (is_unknown_member or differ(change.cluster_id, cluster.cluster_id)):
         text = (
             "the cluster was forced, restored or bootstrapped again without this member. This member may "
             "have writes that the cluster is missing, so nothing has been deleted: move its data directory "
             "aside, and start it with an empty one"
         )
-        raise _refused(errors.FAILED_PRECONDITION, text, Reason.DATA_OF_OTHER_LINEAGE)
+        raise _refusal(errors.FAILED_PRECONDITION, text, Reason.DATA_OF_OTHER_LINEAGE)
 
 
-def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple[ClusterIdentity, int]:
+def _add_member(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple[ClusterIdentity, int]:
     if len(cluster.members) >= config.MAX_MEMBERS:
-        raise _refused(
+        raise _refusal(
             errors.FAILED_PRECONDITION, f"raftd: a cluster can have at most {config.MAX_MEMBERS} members"
         )
-    urls = _free_urls(cluster, new_id, change.peer_urls)
+    urls = _checked_peer_urls(cluster, new_id, change.peer_urls)
     role = MemberRole.LEARNER if change.is_learner else MemberRole.JOINING
     name = change.name[:MAX_EXPECTED_NAME_CHARACTERS]
     return cluster.with_member(Member(new_id, "", urls, (), role, expected_name=name)), new_id
 
 
-def _joined(cluster: ClusterIdentity, change: MemberChange, view: ClusterView) -> tuple[ClusterIdentity, int]:
+def _join_member(
+    cluster: ClusterIdentity, change: MemberChange, view: ClusterView
+) -> tuple[ClusterIdentity, int]:
     """Bind a data directory to the member that was added with its peer URL, or to a new member that replaces
     a silent one of the same name. Idempotent for the same directory."""
     if change.directory_id in cluster.removed:
-        raise _refused(errors.NOT_FOUND, removed_text(change.directory_id), Reason.MEMBER_REMOVED)
+        raise _refusal(errors.NOT_FOUND, removed_text(change.directory_id), Reason.MEMBER_REMOVED)
     for member in cluster.members:
         if change.directory_id in (member.id, member.directory_id):
             return cluster, member.id
-    if same_name := next((member for member in cluster.members if member.name == change.name), None):
-        _check_auto_replacement(cluster, same_name, change, view)
-        cluster, _ = _replaced(cluster, change, view)
+    if namesake := next((member for member in cluster.members if member.name == change.name), None):
+        _check_auto_replacement(cluster, namesake, change, view)
+        cluster, _ = _replace_member(cluster, change, view)
     urls = set(change.peer_urls)
-    awaited = [member for member in cluster.members if not member.has_joined and urls & set(member.peer_urls)]
-    if not awaited:
-        given = ",".join(sorted(urls))
+    added_members = [
+        member for member in cluster.members if not member.has_joined and urls & set(member.peer_urls)
+    ]
+    if not added_members:
+        urls_text = ",".join(sorted(urls))
         text = (
-            f"no member has been added for {given}: run `clientctl member add {change.name} --peer-urls "
-            f"{given}`"
+            f"no member has been added for {urls_text}: run `clientctl member add {change.name} --peer-urls "
+            f"{urls_text}`"
         )
-        raise _refused(errors.FAILED_PRECONDITION, text)
-    joined = replace(
-        awaited[0],
+        raise _refusal(errors.FAILED_PRECONDITION, text)
+    joined_member = replace(
+        added_members[0],
         name=change.name,
         expected_name="",
         client_urls=tuple(change.client_urls),
         directory_id=change.directory_id,
     )
-    return cluster.with_member(joined), joined.id
+    return cluster.with_member(joined_member), joined_member.id
 
 
 def _check_auto_replacement(
@@ -161,34 +164,37 @@ def _check_auto_replacement(
 ) -> None:
     """Raise Status unless a node with an empty directory may replace `old` now, without an operator. The
     error texts must not vary between attempts, because the node logs each distinct text."""
-    taken = f"the cluster already has a member named {old.name} with a different data directory"
+    conflict = f"the cluster already has a member named {old.name} with a different data directory"
     if not change.replace_after_ms or not view.replace_after_ms:
         text = (
-            f"{taken}: replace it with `clientctl member replace {old.name}`, or give this node a different "
-            "--name"
+            f"{conflict}: replace it with `clientctl member replace {old.name}`, or give this node a "
+            "different --name"
         )
-        raise _refused(errors.FAILED_PRECONDITION, text)
+        raise _refusal(errors.FAILED_PRECONDITION, text)
     after_ms = max(change.replace_after_ms, view.replace_after_ms)
     if old.id in view.reachable or view.silent_ms.get(old.id, 0) < after_ms:
         text = (
-            f"{taken}: this node will replace it once it has been unresponsive for {after_ms / 1000:g} s, "
+            f"{conflict}: this node will replace it once it has been unresponsive for {after_ms / 1000:g} s, "
             f"or immediately after `clientctl member replace {old.name}`"
         )
-        raise _refused(errors.FAILED_PRECONDITION, text)
-    joining = [member for member in cluster.members if member.role is MemberRole.JOINING]
+        raise _refusal(errors.FAILED_PRECONDITION, text)
+    joining_members = [member for member in cluster.members if member.role is MemberRole.JOINING]
     # Only the replacement of a voter waits. Replacing a non-voter costs no vote, and two joining members must
     # not wait for each other.
-    if joining and old.role is MemberRole.VOTER:
-        other = joining[0].name or f"{joining[0].id:x}"
-        text = f"{taken}: this node will replace it once member {other} has caught up or has been removed"
-        raise _refused(errors.FAILED_PRECONDITION, text)
-    healthy = set(cluster.voters) & set(view.reachable) - set(view.corrupt)
-    if len(healthy) < majority(len(cluster.voters)):
-        text = f"{taken}: this node will replace it once a majority of the members are healthy"
-        raise _refused(errors.FAILED_PRECONDITION, text)
+    if joining_members and old.role is MemberRole.VOTER:
+        joining_name = joining_members[0].name or f"{joining_members[0].id:x}"
+        text = (
+            f"{conflict}: this node will replace it once member {joining_name} has caught up or has been "
+            "removed"
+        )
+        raise _refusal(errors.FAILED_PRECONDITION, text)
+    healthy_voters = set(cluster.voters) & (set(view.reachable) - set(view.corrupt))
+    if len(healthy_voters) < majority(len(cluster.voters)):
+        text = f"{conflict}: this node will replace it once a majority of the members are healthy"
+        raise _refusal(errors.FAILED_PRECONDITION, text)
 
 
-def _replaced(
+def _replace_member(
     cluster: ClusterIdentity, change: MemberChange, view: ClusterView
 ) -> tuple[ClusterIdentity, int]:
     """Remove a member that has lost its log, and add a new member in its place. This counts as a single
@@ -197,21 +203,21 @@ def _replaced(
     urls = set(change.peer_urls)
     member = next((member for member in cluster.members if member.name == change.name), None)
     if member is None:
-        for awaited in cluster.members:
-            if not awaited.has_joined and urls & set(awaited.peer_urls):
-                return cluster, awaited.id
+        for added_member in cluster.members:
+            if not added_member.has_joined and urls & set(added_member.peer_urls):
+                return cluster, added_member.id
     if member is None or change.id not in (0, member.id):
-        raise _refused(errors.NOT_FOUND, removed_text(change.id, change.name), Reason.MEMBER_REMOVED)
+        raise _refusal(errors.NOT_FOUND, removed_text(change.id, change.name), Reason.MEMBER_REMOVED)
     if member.id in view.reachable:
         # The member has only just stopped, or another node is running under its name and must not be evicted.
         text = f"member {change.name} is still active: only one node may have this name"
-        raise _refused(errors.FAILED_PRECONDITION, text)
+        raise _refusal(errors.FAILED_PRECONDITION, text)
     after = cluster.without(member.id)
     _check_majority(after, view)
-    new_urls = _free_urls(after, view.new_id, change.peer_urls)
+    new_urls = _checked_peer_urls(after, view.new_id, change.peer_urls)
     role = MemberRole.LEARNER if member.role is MemberRole.LEARNER else MemberRole.JOINING
-    added = Member(view.new_id, "", new_urls, (), role, expected_name=member.name)
-    return after.with_member(added), added.id
+    new_member = Member(view.new_id, "", new_urls, (), role, expected_name=member.name)
+    return after.with_member(new_member), new_member.id
 
 
 def _with_new_urls(
@@ -221,26 +227,29 @@ def _with_new_urls(
     `moving` too, those members are updated in the same change. Otherwise two members that have swapped
     addresses would wait for each other forever."""
     moves = {change.id: change}
-    for _ in cluster.members:
-        wanted = {url for move in moves.values() for url in move.peer_urls}
+    for _ in cluster.members:  # each pass extends the chain of moves, which has at most one per member
+        wanted_urls = {url for move in moves.values() for url in move.peer_urls}
         holders = [
             member.id
             for member in cluster.members
-            if member.id in moving and wanted.intersection(member.peer_urls)
+            if member.id in moving and wanted_urls.intersection(member.peer_urls)
         ]
         moves = {holder: moving[holder] for holder in holders} | moves
     movers = [member for member in cluster.members if member.id in moves]
+    # Release all old URLs first, so that a mover may take those of another.
     for member in movers:
         cluster = cluster.with_member(replace(member, peer_urls=()))
     for member in movers:
         move = moves[member.id]
-        peer_urls = _free_urls(cluster, member.id, move.peer_urls) if move.peer_urls else member.peer_urls
+        peer_urls = (
+            _checked_peer_urls(cluster, member.id, move.peer_urls) if move.peer_urls else member.peer_urls
+        )
         client_urls = tuple(move.client_urls) or member.client_urls
         cluster = cluster.with_member(replace(member, peer_urls=peer_urls, client_urls=client_urls))
     return cluster
 
 
-def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) -> tuple[str, ...]:
+def _checked_peer_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) -> tuple[str, ...]:
     """Return the peer URLs, normalized as in the node's flags. Raises Status if one is invalid or belongs to
     another member."""
     try:
@@ -248,10 +257,10 @@ def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) 
     except ValueError:
         normalized = ()
     if not normalized or len(normalized) < len(urls):
-        raise _refused(*errors.MEMBER_BAD_URLS)
-    taken = {url for member in cluster.members if member.id != member_id for url in member.peer_urls}
-    if taken & set(normalized):
-        raise _refused(*errors.PEER_URL_EXISTS)
+        raise _refusal(*errors.MEMBER_BAD_URLS)
+    taken_urls = {url for member in cluster.members if member.id != member_id for url in member.peer_urls}
+    if taken_urls & set(normalized):
+        raise _refusal(*errors.PEER_URL_EXISTS)
     return normalized
 
 
@@ -263,7 +272,7 @@ def has_reachable_majority(cluster: ClusterIdentity, view: ClusterView) -> bool:
 def _check_majority(after: ClusterIdentity, view: ClusterView) -> None:
     """Refuse a change that would leave the cluster without a reachable quorum."""
     if not has_reachable_majority(after, view):
-        raise _refused(*errors.MEMBER_NOT_ENOUGH_STARTED)
+        raise _refusal(*errors.MEMBER_NOT_ENOUGH_STARTED)
 
 
 def removal_refusal(
@@ -281,30 +290,34 @@ def removal_refusal(
     with a hung disk still answers. If the change `is_declared`, a reachable voter is not removed until all
     declared voters are fit.
     """
-    removed = set(cluster.voters) - set(after.voters)
-    alarmed = {*view.corrupt, *view.out_of_space}
+    removed_ids = set(cluster.voters) - set(after.voters)
+    alarmed_ids = {*view.corrupt, *view.out_of_space}
     # The other members' alarms count only if the removed voter works. They must not keep an operator from
     # replacing a member that is down or has an alarm itself.
-    is_working = bool(removed & set(view.reachable) - alarmed)
-    remaining = [member for member in after.members if member.role is MemberRole.VOTER]
-    unfit = [
-        member for member in remaining if member.id not in writers or (is_working and member.id in alarmed)
+    does_removed_voter_work = bool(removed_ids & (set(view.reachable) - alarmed_ids))
+    remaining_voters = [member for member in after.members if member.role is MemberRole.VOTER]
+    unfit_voters = [
+        member
+        for member in remaining_voters
+        if member.id not in writers or (does_removed_voter_work and member.id in alarmed_ids)
     ]
-    has_fit_majority = len(remaining) - len(unfit) >= majority(len(remaining))
+    has_fit_majority = len(remaining_voters) - len(unfit_voters) >= majority(len(remaining_voters))
     if not has_fit_majority:
-        return _depends_on(unfit[0], writers)
-    needs_all_declared = is_declared and not removed.isdisjoint(view.reachable)
+        return _dependency_refusal(unfit_voters[0], writers)
+    needs_all_declared = is_declared and not removed_ids.isdisjoint(view.reachable)
     declared = dict(cluster.declaration.members) if needs_all_declared and cluster.declaration else {}
-    return next((_depends_on(member, writers) for member in unfit if member.name in declared), None)
+    return next(
+        (_dependency_refusal(member, writers) for member in unfit_voters if member.name in declared), None
+    )
 
 
-def _depends_on(unfit: Member, writers: Collection[int]) -> Status:
+def _dependency_refusal(unfit: Member, writers: Collection[int]) -> Status:
     problem = "has an alarm or is sick" if unfit.id in writers else "is not writing to its disk"
     text = (
         f"raftd: the cluster would depend on {unfit.name}, which {problem}: repair or remove that member "
         "first"
     )
-    return _refused(errors.FAILED_PRECONDITION, text)
+    return _refusal(errors.FAILED_PRECONDITION, text)
 
 
 def _check_room_for_learner(cluster: ClusterIdentity, view: ClusterView) -> None:
@@ -313,8 +326,8 @@ def _check_room_for_learner(cluster: ClusterIdentity, view: ClusterView) -> None
     cluster is healthy."""
     voters = set(cluster.voters)
     if len(voters) > 1 and len(voters & set(view.reachable)) < majority(len(voters) + 1):
-        raise _refused(*errors.UNHEALTHY)
+        raise _refusal(*errors.UNHEALTHY)
 
 
-def _refused(code: int, text: str, reason: Reason | None = None) -> Status:
+def _refusal(code: int, text: str, reason: Reason | None = None) -> Status:
     return Status(code, text, Outcome.NOT_DONE, reason=reason)

@@ -130,8 +130,8 @@ async def enter_cluster(
     StoreRefused."""
     is_existing = await trio.to_thread.run_sync(step_for, configuration, store) is Step.JOIN
     is_existing |= handshake.has_seen_cluster
-    what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
-    daemon.status(what)
+    status = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
+    daemon.status(status)
     daemon.ready()  # report ready now, or starting the members one by one would block forever
     if is_existing:
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
@@ -191,11 +191,11 @@ async def _form(
 async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial: Dial) -> None:
     """Join the cluster, as the member that was added for this node or as a replacement, and fetch a snapshot
     from the leader."""
-    members = [url for name, url in configuration.members.items() if name != configuration.name]
+    peer_urls = [url for name, url in configuration.members.items() if name != configuration.name]
     if store.identity.cluster_id is not None:
-        members += [url for member in other_members(store) for url in member.peer_urls]
-    own = await trio.to_thread.run_sync(stored_cluster, store) if store.has_log else None
-    addresses = list(dict.fromkeys(map(address_of, members)))
+        peer_urls += [url for member in other_members(store) for url in member.peer_urls]
+    stored_membership = await trio.to_thread.run_sync(stored_cluster, store) if store.has_log else None
+    addresses = list(dict.fromkeys(map(address_of, peer_urls)))
     log.info("joining the cluster", members=addresses)
     snapshot = await trio.to_thread.run_sync(restored_from, store)
     if snapshot and store.identity.cluster_id is None:
@@ -208,7 +208,7 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
         while fetcher is None or not fetcher.is_ready.is_set():
             # Ask again whenever the fetch takes long, because the leader may have changed.
             me = replace(me, id=store.identity.member_id)
-            reply = await _ask_to_join(configuration, me, addresses, dial, own)
+            reply = await _ask_to_join(configuration, me, addresses, dial, stored_membership)
             cluster = decode_membership(reply.members, META, "")
             if store.identity.cluster_id is None:
                 await trio.to_thread.run_sync(store.join, cluster, reply.id)
@@ -216,15 +216,19 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
                 log.info("joined the cluster", cluster=f"{cluster.cluster_id:x}", member=f"{reply.id:x}")
             if fetcher is None:
                 identity = PeerIdentity(reply.id, cluster.cluster_id)
-                links = PeerLinks(identity, {}, _ignore, _ignore, _ignore, dial=dial)
+                links = PeerLinks(
+                    identity, addresses={}, receive=_ignore, broken=_ignore, restored=_ignore, dial=dial
+                )
                 fetcher = SnapshotFetcher(store, links)
                 nursery.start_soon(fetcher.run)
-            others = {
+            other_addresses = {
                 member.id: address_of(member.peer_urls[0])
                 for member in cluster.members
                 if member.id != reply.id
             }
-            links.set_peers(others, dict.fromkeys(others, ""), 0, ())
+            links.set_peers(
+                other_addresses, names=dict.fromkeys(other_addresses, ""), members_index=0, removed=()
+            )
             fetcher.need(reply.leader, reply.members_index)
             with trio.move_on_after(REQUEST_TIMEOUT_S):
                 await fetcher.is_ready.wait()
@@ -236,15 +240,17 @@ async def _ask_to_join(
     me: Member,
     addresses: list[str],
     dial: Dial,
-    own: ClusterIdentity | None,
+    stored_membership: ClusterIdentity | None,
 ) -> MemberChangeReply:
-    """`own` is the membership in this node's data, if it has any. Raises StoreRefused."""
-    token, replace_after_s = configuration.initial_cluster_token, configuration.auto_replace_after_s
+    """`stored_membership` is the membership in this node's data, if it has any. Raises StoreRefused."""
+    token = configuration.initial_cluster_token
+    replace_after_s = configuration.auto_replace_after_s
+    cluster_id = stored_membership.cluster_id if stored_membership else 0
     try:
-        return await ask_to_join(me, token, addresses, dial, replace_after_s, own.cluster_id if own else 0)
+        return await ask_to_join(me, token, addresses, dial, replace_after_s, cluster_id)
     except Removed as removed:
-        if own is not None:
-            check_removal(removed, own)
+        if stored_membership is not None:
+            check_removal(removed, stored_membership)
         raise
 
 

@@ -101,17 +101,17 @@ async def _bootstrap_alone(configuration: NodeConfiguration, store: Store, dial:
             f"data directory {store.directory} has no data to force a new cluster with: start this node "
             "again, and choose the survivor that `clientctl doctor` names"
         )
-    others = {name: url for name, url in configuration.members.items() if name != configuration.name}
-    cluster_ids = await clusters_at(others, configuration.name, dial)
-    if running := sorted(name for name, cluster_id in cluster_ids.items() if cluster_id):
+    other_urls = {name: url for name, url in configuration.members.items() if name != configuration.name}
+    cluster_ids = await clusters_at(other_urls, configuration.name, dial)
+    if running_names := sorted(name for name, cluster_id in cluster_ids.items() if cluster_id):
         raise StoreRefused(
-            f"a cluster is still running on {', '.join(running)}, so forcing would create a second one: "
-            "stop the nodes there, and restore them too"
+            f"a cluster is still running on {', '.join(running_names)}, so forcing would create a second "
+            "one: stop the nodes there, and restore them too"
         )
     token = configuration.initial_cluster_token + snapshot
-    alone = form_cluster(token, [_own_member(configuration, store)], PAYLOAD_FORMAT)
-    await trio.to_thread.run_sync(store.bootstrap, alone)
-    log.warning("this member is bootstrapping the restored cluster on its own", others=sorted(others))
+    lone_cluster = form_cluster(token, [_own_member(configuration, store)], PAYLOAD_FORMAT)
+    await trio.to_thread.run_sync(store.bootstrap, lone_cluster)
+    log.warning("this member is bootstrapping the restored cluster on its own", others=sorted(other_urls))
 
 
 async def ask_and_force(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
@@ -145,32 +145,39 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
         return
     cluster = stored_cluster(store) if store.has_log else None
     me = None if cluster is None else cluster.member(store.identity.member_id)
-    if cluster is not None and me is not None and (live := _reachable_majority(cluster, me, empty)):
+    if (
+        cluster is not None
+        and me is not None
+        and (reachable_names := _reachable_majority(cluster, me, empty))
+    ):
         if not file_exists(mark):
             _write_mark(mark, f"{boot_id()} {int(time.monotonic())}")
         raise StoreRefused(
-            f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "
-            "lost; start this member without the flag or, if their data is damaged, stop them first"
+            f"--force-new-cluster would lose data: {', '.join(reachable_names)} can be reached, so the "
+            "majority is not lost; start this member without the flag or, if their data is damaged, stop "
+            "them first"
         )
-    if cluster is not None and me is not None and not _fork_in(store, store.recover().entries):
+    if cluster is not None and me is not None and not _forked_cluster_id(store, store.recover().entries):
         _append_fork(store, cluster, me)
     (store.files / SPLIT_OFF_FILE).unlink(missing_ok=True)
     spend_flag(store)  # do this last, so that a crash cannot use up a flag that has had no effect
 
 
 def _append_fork(store: Store, cluster: ClusterIdentity, me: Member) -> None:
-    lost = [member for member in cluster.members if member.id != me.id]
-    for member in lost:
+    lost_members = [member for member in cluster.members if member.id != me.id]
+    for member in lost_members:
         cluster = cluster.without(member.id)
-    alone = cluster.with_member(replace(me, role=MemberRole.VOTER))
-    forked = replace(alone, cluster_id=secrets.randbits(64) or 1)
+    lone_cluster = cluster.with_member(replace(me, role=MemberRole.VOTER))
+    forked_cluster = replace(lone_cluster, cluster_id=secrets.randbits(64) or 1)
     term = store.recover().hard_state.term + 1
-    entry = Entry(store.position.last_index + 1, term, EntryKind.MEMBERSHIP, encode_membership(forked))
+    entry = Entry(
+        store.position.last_index + 1, term, EntryKind.MEMBERSHIP, encode_membership(forked_cluster)
+    )
     store.write_log([(HardState(term, None), [entry])])
     store.commit_log()
     log.warning(
         "this member is continuing as a single-node cluster: writes that only the other members had are lost",
-        others=[member.name or f"{member.id:x}" for member in lost],
+        others=[member.name or f"{member.id:x}" for member in lost_members],
         last_entry=entry.index - 1,
     )
 
@@ -178,7 +185,7 @@ def _append_fork(store: Store, cluster: ClusterIdentity, me: Member) -> None:
 def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> bool:
     """If the unapplied `entries` end with the entry that `force_new_cluster` appended, apply them all, begin
     the new lineage and return True."""
-    if not (cluster_id := _fork_in(store, entries)):
+    if not (cluster_id := _forked_cluster_id(store, entries)):
         return False
     parent_id = stored_cluster(store).cluster_id
     state_machine = StateMachine()
@@ -201,7 +208,7 @@ def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> b
     return True
 
 
-def _fork_in(store: Store, entries: Sequence[Entry]) -> int:
+def _forked_cluster_id(store: Store, entries: Sequence[Entry]) -> int:
     """Return the new cluster id if the unapplied `entries` end with the entry that `force_new_cluster`
     appended; otherwise 0."""
     if not entries or entries[-1].kind is not EntryKind.MEMBERSHIP:
@@ -235,15 +242,18 @@ def _write_mark(mark: Path, content: str) -> None:
     sync_directory(mark.parent)
 
 
-def _reachable_majority(cluster: ClusterIdentity, me: Member, empty: Collection[int]) -> list[str]:
+def _reachable_majority(cluster: ClusterIdentity, me: Member, empty_ids: Collection[int]) -> list[str]:
     """Return the names of the other voters that can be reached, if they are a majority with this member."""
-    others = [member for member in cluster.members if member.id in cluster.voters and member.id != me.id]
-    live = [
-        member.name
-        for member in others
-        if member.id not in empty and any(map(_is_listening, member.peer_urls))
+    other_voters = [
+        member for member in cluster.members if member.id in cluster.voters and member.id != me.id
     ]
-    return live if len(live) + (me.role is MemberRole.VOTER) >= majority(len(cluster.voters)) else []
+    reachable_names = [
+        member.name
+        for member in other_voters
+        if member.id not in empty_ids and any(map(_is_listening, member.peer_urls))
+    ]
+    own_votes = 1 if me.role is MemberRole.VOTER else 0
+    return reachable_names if len(reachable_names) + own_votes >= majority(len(cluster.voters)) else []
 
 
 def _is_listening(url: str) -> bool:

@@ -149,7 +149,9 @@ class NodeMetrics:
         yield gauge("raftd_member_standing_aside", about, node.is_out_of_rotation)
 
     def _raft(self) -> Iterator[Metric]:
-        node, status, position = self._node, self._node.raft_status(), self._store.position
+        node = self._node
+        status = node.raft_status()
+        position = self._store.position
         yield gauge("raftd_raft_term", "The current term.", status.term)
         roles = {role.value: float(role is status.role) for role in Role}
         yield gauges("raftd_raft_role", "1 for this node's current Raft role.", "role", roles)
@@ -186,20 +188,20 @@ class NodeMetrics:
     def _peers(self) -> Iterator[Metric]:
         up = {self._membership.name_of(peer): float(is_up) for peer, is_up in self._links.connected().items()}
         yield gauges("raftd_peer_up", "Whether both of a peer's streams are open.", "peer", up)
-        trips = {
+        round_trips = {
             self._membership.name_of(peer): seconds for peer, seconds in self._links.round_trips_s().items()
         }
         about = "The shortest round trip to a peer in the last five minutes."
-        yield gauges("raftd_peer_round_trip_seconds", about, "peer", trips)
-        counted = self._links.counters
+        yield gauges("raftd_peer_round_trip_seconds", about, "peer", round_trips)
+        link_counters = self._links.counters
         about = "Messages to peers that were dropped because the stream was missing or full."
-        yield counter("raftd_peer_messages_dropped_total", about, counted["peer_messages_dropped"])
+        yield counter("raftd_peer_messages_dropped_total", about, link_counters["peer_messages_dropped"])
         about = "Messages from peers that could not be decoded."
-        yield counter("raftd_peer_messages_malformed_total", about, counted["peer_messages_malformed"])
+        yield counter("raftd_peer_messages_malformed_total", about, link_counters["peer_messages_malformed"])
         about = "Streams that were rejected because they came from a non-member or from another cluster."
-        yield counter("raftd_peer_streams_refused_total", about, counted["peer_streams_refused"])
+        yield counter("raftd_peer_streams_refused_total", about, link_counters["peer_streams_refused"])
         about = "Number of times that a peer rejected this node."
-        yield counter("raftd_peer_refusals_received_total", about, counted["peer_refusals_received"])
+        yield counter("raftd_peer_refusals_received_total", about, link_counters["peer_refusals_received"])
 
     def _network(self) -> Iterator[Metric]:
         """Yield etcd's peer metrics, which are labelled with member ids instead of names."""
@@ -212,9 +214,12 @@ class NodeMetrics:
         failures = {peer: traffic.failures for peer, traffic in peers.items()}
         about = "Raft messages that could not be sent."
         yield counters("etcd_network_peer_sent_failures_total", about, "To", failures)
-        trips = {peer: traffic.round_trips for peer, traffic in peers.items()}
+        round_trips = {peer: traffic.round_trips for peer, traffic in peers.items()}
         yield histograms(
-            "etcd_network_peer_round_trip_time_seconds", "Round-trip time of pings to peers.", "To", trips
+            "etcd_network_peer_round_trip_time_seconds",
+            "Round-trip time of pings to peers.",
+            "To",
+            round_trips,
         )
         about = "Whether both of a peer's streams are open."
         active = GaugeMetricFamily("etcd_network_active_peers", about, labels=["Local", "Remote"])

@@ -108,27 +108,30 @@ class Applier:
         """How long a worker has taken for the last step of a compaction."""
         self._entries: deque[Entry] = deque()
         """The committed entries that are not applied yet. Raft's limits bound them."""
-        self._results: deque[tuple[Entry, Applied]] = deque()
+        self._worker_results: deque[tuple[Entry, Applied]] = deque()
         """The entries that a worker has applied, with their results, until the next turn reports them."""
         self._apply_at = self._background_at = math.inf
         """When the delayed entries and the next step of background work are due, on Trio's clock."""
         self._flush_check_at = -math.inf
         """When to check again whether a flush is due. While the state is unchanged, only time can make a
         flush due, so not every turn has to check."""
-        self._is_due = False
+        self._is_apply_due = False
+        """True if the delayed entries were due when the current slice began."""
         self._slice_rows = 0
+        """The rows that the current slice has touched."""
         self._has_background_work = state_machine.is_deleting(self.tables)
         self._has_flush_ended = False
         self._worker_job: Callable[[], None] | None = None
         """The job for which the state is lent, or is about to be lent."""
         self._job_ready = Waiters()
-        self._lending = trio.Lock()
+        self._loan_lock = trio.Lock()
         """Held while the state is lent. The lock is fair, so a waiting `view` is served before the next
         loan."""
-        self._in_use = threading.Lock()
+        self._worker_lock = threading.Lock()
         """Held by the worker thread. A stopping node may have abandoned that thread, and waits for it
         here."""
-        self._is_closed = self._has_failed = False
+        self._is_closed = False
+        self._has_failed = False
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Queue committed entries."""
@@ -138,7 +141,8 @@ class Applier:
         self.last_index = entries[-1].index
 
     def on_flushed(self) -> None:
-        self._has_flush_ended, self._flush_check_at = True, -math.inf
+        self._has_flush_ended = True
+        self._flush_check_at = -math.inf
 
     @property
     def is_in_memory(self) -> bool:
@@ -164,7 +168,7 @@ class Applier:
         """Note that the loop has served its other work, so that a new slice of entries may follow."""
         self._slice_rows = 0
         self.page_cache.check()
-        self._is_due = len(self._entries) >= DELAYED_ENTRIES_MAX or current_time() >= self._apply_at
+        self._is_apply_due = len(self._entries) >= DELAYED_ENTRIES_MAX or current_time() >= self._apply_at
 
     def next_due_at(self) -> float:
         """Return when the applier next needs a turn; infinite if it needs none."""
@@ -177,8 +181,8 @@ class Applier:
 
     def report_results(self) -> None:
         """Report the entries that a worker has applied. A turn begins with this."""
-        while self._results and not self.is_lent:
-            self._report(*self._results.popleft())
+        while self._worker_results and not self.is_lent:
+            self._report(*self._worker_results.popleft())
 
     def step(self, *, is_awaited: bool, is_flush_requested: Callable[[], bool]) -> None:
         """Do what is due: apply a slice of entries, begin or end a flush, or lend the state.
@@ -191,10 +195,11 @@ class Applier:
         A background step that is due goes ahead of an entry that needs the worker; otherwise a steady flow of
         such entries would keep a lazy deletion from ever finishing.
         """
-        is_due, self._is_due = self._is_due, False
+        is_due, self._is_apply_due = self._is_apply_due, False
         if self._worker_job is not None:
             return
-        state, now = self._state, current_time()
+        state = self._state
+        now = current_time()
         if self._has_flush_ended:
             self._has_flush_ended = False
             if state.flushing_rows > FREED_ROWS_MAX:
@@ -202,7 +207,9 @@ class Applier:
                 return
             with self._store.storage_errors:
                 state.end_flush()
-        needs_worker = bool(self._entries) and (is_awaited or is_due) and not self._apply_slice()
+        needs_worker = False
+        if self._entries and (is_awaited or is_due):
+            needs_worker = not self._apply_slice()
         is_requested = is_flush_requested()
         if is_requested or now >= self._flush_check_at:
             self._flush_check_at = now + APPLY_DELAY_S
@@ -219,11 +226,12 @@ class Applier:
             self._background_at = math.inf
             self._lend(self._run_background_step)
         elif needs_worker:
-            self._lend(partial(self._apply_on_worker, 1 if self.is_in_memory else len(self._entries)))
+            entry_count = 1 if self.is_in_memory else len(self._entries)
+            self._lend(partial(self._apply_on_worker, entry_count))
 
     async def view(self) -> AppliedView:
         """Return a stable view of the current state for a worker thread, which must close it."""
-        async with self._lending:
+        async with self._loan_lock:
             if self.is_lent:  # the node is stopping, so the state will never be returned
                 await trio.sleep_forever()
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -262,7 +270,8 @@ class Applier:
             if cost.is_slow:
                 raise NeedsWorker
             rows_max += cost.compaction_steps * COMPACTION_STEP_ROWS
-        return self._apply_next(batch, partial(self.tables.attempt, rows_max, partial(self._attempt, batch)))
+        attempt = partial(self.tables.attempt, rows_max, partial(self._attempt, batch))
+        return self._apply_next(batch, attempt)
 
     def _attempt(self, batch: list[DecodedEntry]) -> Applied:
         applied = self._apply(batch)
@@ -272,11 +281,13 @@ class Applier:
         return applied
 
     def _report(self, entry: Entry, applied: Applied) -> None:
-        self._has_background_work, self._flush_check_at = applied.is_deleting, -math.inf
+        self._has_background_work = applied.is_deleting
+        self._flush_check_at = -math.inf
         self._on_applied(entry, applied)
 
     def _lend(self, job: Callable[[], None]) -> None:
-        self._worker_job, self._flush_check_at = job, -math.inf
+        self._worker_job = job
+        self._flush_check_at = -math.inf
         self._job_ready.unpark()
 
     async def run(self) -> None:
@@ -291,39 +302,40 @@ class Applier:
         while True:
             while self._worker_job is None:
                 await self._job_ready.park()
-            async with self._lending:
+            async with self._loan_lock:
                 self.is_lent = True
                 job = partial(self._work, self._worker_job)
                 await trio.to_thread.run_sync(job, limiter=limiter, abandon_on_cancel=True)
-                self.is_lent, self._worker_job = False, None
+                self.is_lent = False
+                self._worker_job = None
                 self.begin_slice()
                 self._turn()
 
     async def close(self) -> bool:
         """Apply the remaining entries, and submit the last flush. Return False on timeout."""
         self.is_lent = True
-        with trio.move_on_after(REQUEST_TIMEOUT_S) as waiting:
+        with trio.move_on_after(REQUEST_TIMEOUT_S) as timeout:
             limiter = trio.CapacityLimiter(1)
-            await trio.to_thread.run_sync(self._close, limiter=limiter, abandon_on_cancel=True)
-        return not waiting.cancelled_caught
+            await trio.to_thread.run_sync(self._close_on_worker, limiter=limiter, abandon_on_cancel=True)
+        return not timeout.cancelled_caught
 
     # On either thread.
 
     def _apply(self, batch: list[DecodedEntry]) -> Applied:
-        first = batch[0].entry
-        if compacts(first.payload):
+        first_entry = batch[0].entry
+        if compacts(first_entry.payload):
             for prepare in self.before_compaction:
-                prepare(self.tables, first)
+                prepare(self.tables, first_entry)
         return self._state_machine.apply_batch(self.tables, batch)
 
     def _apply_next(self, batch: list[DecodedEntry], apply: Callable[[], Applied]) -> tuple[Entry, Applied]:
         """Call `apply`, which applies this batch from the front of the queue."""
-        last = batch[-1].entry
+        last_entry = batch[-1].entry
         try:
             with self._store.storage_errors:
-                began = time.monotonic()
+                began_at = time.monotonic()
                 applied = apply()
-                self._slow_work.note(last, time.monotonic() - began)
+                self._slow_work.note(last_entry, time.monotonic() - began_at)
                 for _ in batch:
                     self._state.note_applied(self._entries.popleft())
                 for callback in self.after_apply:
@@ -333,7 +345,7 @@ class Applier:
         except BaseException:
             self._has_failed = True
             raise
-        return last, applied
+        return last_entry, applied
 
     # On a worker thread.
 
@@ -342,7 +354,7 @@ class Applier:
             return work(view)
 
     def _work(self, job: Callable[[], None]) -> None:
-        with self._in_use:
+        with self._worker_lock:
             if self._is_closed:
                 return
             try:
@@ -354,11 +366,11 @@ class Applier:
 
     def _apply_unbounded(self) -> tuple[Entry, Applied]:
         batch = [DecodedEntry(self._entries[0])]
-        began = time.monotonic()
+        began_at = time.monotonic()
         result = self._apply_next(batch, partial(self._apply, batch))
         payload = batch[0].payload
         if payload is not None and cost_of(payload).compaction_steps:
-            self.compaction_step_s = time.monotonic() - began
+            self.compaction_step_s = time.monotonic() - began_at
         return result
 
     def _apply_on_worker(self, count: int) -> None:
@@ -368,21 +380,21 @@ class Applier:
                 # Apply the first entry even if the memtables are full. It had room before its attempt, and
                 # undoing the attempt may be what filled them; every further attempt would do so again.
                 if number == 0 or not self._state.is_stalled:
-                    self._results.append(self._apply_unbounded())
+                    self._worker_results.append(self._apply_unbounded())
                 if time.monotonic() >= deadline:
                     break
 
     def _run_background_step(self) -> None:
         self._has_background_work = self._state.run_step(self._state_machine.background_step)
 
-    def _close(self) -> None:
-        with self._in_use:
+    def _close_on_worker(self) -> None:
+        with self._worker_lock:
             self._is_closed = True
             try:
                 while self._entries and not (self._has_failed or self._state.is_stalled):
                     self._apply_unbounded()
             except Exception as error:  # the next start applies this entry again, and reports the error
                 log.warning("an entry could not be applied during shutdown", reason=str(error))
-            last = self._state.close()
-            if last is not None and not self._has_failed:
-                self._submit_flush(last)
+            last_flush = self._state.close()
+            if last_flush is not None and not self._has_failed:
+                self._submit_flush(last_flush)

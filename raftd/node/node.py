@@ -91,10 +91,12 @@ class Node:
     leader_changes = 0
     """The number of leaders that this node has seen, itself included."""
     is_leaving = False
+    """True once this node is about to stop."""
     is_removed = False
     """True if this node was removed from the cluster."""
     is_expected_elsewhere = False
-    """Set by `raftd.lifecycle.former_cluster`."""
+    """True if this node has bootstrapped its own cluster at the address of another cluster's member
+    (`raftd.lifecycle.former_cluster`)."""
     is_watched = False
     """True if there are watchers; entries are then applied as soon as they are committed."""
     _wants_to_leave_rotation = False
@@ -108,10 +110,12 @@ class Node:
     """None while the node is not running."""
     _poller: Poller | None = None
     _announce_at = math.inf
+    """When the loss of the leader is to be announced (`QUIET_ELECTION_S`)."""
     _is_turning = False
     _is_turn_deferred = False
+    """True if the poller will run a turn after it has read the remaining sockets."""
     _failure: Exception | None = None
-    """The error of a turn, for the node's task to raise once `_failed` is set."""
+    """The error of a turn, for the node's task to raise once `_has_failed` is set."""
 
     def __init__(
         self,
@@ -169,12 +173,13 @@ class Node:
         )
         self.applied = [self._log_if_slow]
         self.rebuilds: dict[OnApplied, OnApplied] = {}
+        """For each callback that was registered with `follow`, the function that repairs its state."""
 
         self.on_snapshot_needed = void
-        self._failed = trio.Event()
-        self._arrived: list[Callable[[], None]] = []
+        self._has_failed = trio.Event()
+        self._raft_inputs: list[Callable[[], None]] = []
         """Inputs for Raft, queued for the next turn."""
-        self._after_results: list[Callable[[], None]] = []
+        self._after_results_callbacks: list[Callable[[], None]] = []
         self._log_waiters = Waiters()
         """The tasks that wait for entries to arrive or to be applied."""
 
@@ -184,19 +189,19 @@ class Node:
         """Receive messages from a peer, in the order of their stream."""
         is_urgent = self.is_leaving
         for message in messages:
-            self._arrived.append(partial(self.raft.step, sender, message))
+            self._raft_inputs.append(partial(self.raft.step, sender, message))
             is_urgent = is_urgent or not self.raft.can_defer(sender, message)
         if is_urgent:
             self._turn_soon()
 
     def on_stream_broken(self, peer: int) -> None:
         """Report that the control stream from `peer` has ended: the peer may be down."""
-        self._arrived.append(partial(self.raft.on_stream_broken, peer))
+        self._raft_inputs.append(partial(self.raft.on_stream_broken, peer))
         self._clock.wake()
 
     def on_stream_restored(self, peer: int) -> None:
         """Report a new data stream to `peer`; messages on the old one may have been lost."""
-        self._arrived.append(partial(self.raft.on_stream_restored, peer))
+        self._raft_inputs.append(partial(self.raft.on_stream_restored, peer))
         self._clock.wake()
 
     def admit_peer(self, peer: int) -> None:
@@ -245,12 +250,12 @@ class Node:
         """Call `callback` once the current turn has delivered its available results. Return False outside a
         turn."""
         if self._is_turning:
-            self._after_results.append(callback)
+            self._after_results_callbacks.append(callback)
         return self._is_turning
 
     def _run_after_results(self) -> None:
-        while self._after_results:
-            callback = self._after_results.pop()
+        while self._after_results_callbacks:
+            callback = self._after_results_callbacks.pop()
             try:
                 callback()
             except Exception as error:
@@ -279,12 +284,12 @@ class Node:
 
     def transfer_leadership(self, to: int | None = None) -> None:
         """Transfer leadership (thesis §3.10), by default to the most up-to-date follower."""
-        self._arrived.append(lambda: void(self.raft.transfer_leadership(to)))
+        self._raft_inputs.append(lambda: void(self.raft.transfer_leadership(to)))
         self._clock.wake()
 
     def step_down(self, successor: int) -> None:
         """Stop leading in favour of a member that need not have all entries."""
-        self._arrived.append(partial(self.raft.step_down, successor))
+        self._raft_inputs.append(partial(self.raft.step_down, successor))
         self._clock.wake()
 
     async def attempt_transfer(self, to: int | None = None) -> None:
@@ -298,7 +303,7 @@ class Node:
     async def await_replicas(self, index: int, deadline: float) -> None:
         """On the leader: wait until this node and all followers that keep up have the entries through `index`
         on disk, but at most until `deadline`."""
-        self._arrived.append(self.raft.send_delayed)
+        self._raft_inputs.append(self.raft.send_delayed)
         self._turn_now()
         with trio.move_on_at(deadline):
             # Poll: an event would add a cost to every acknowledgement, for the sake of a rare call.
@@ -310,7 +315,7 @@ class Node:
         self, payload: bytes, done: Callable[[Proposed | NotLeader | Overloaded | ChangeInProgress], None]
     ) -> None:
         """Propose a MEMBERSHIP entry; `done` gets Raft's answer in a later turn."""
-        self._arrived.append(lambda: done(self.raft.change_members(payload)))
+        self._raft_inputs.append(lambda: done(self.raft.change_members(payload)))
         self._clock.wake()
 
     def leave(self) -> None:
@@ -478,15 +483,15 @@ class Node:
                 self._nursery.start_soon(self.reads.run)
                 self._nursery.start_soon(self.applier.run)
                 self._nursery.start_soon(self._clock.timer.run)
-                await self._failed.wait()
+                await self._has_failed.wait()
                 assert self._failure is not None, "it is set first"
                 raise self._failure
         finally:
             self._nursery = None
             with trio.CancelScope(shield=True):
-                is_closed = await self.applier.close()
+                has_applier_closed = await self.applier.close()
                 await self._writer.close()
-                self._writer.is_hung |= not is_closed
+                self._writer.is_hung |= not has_applier_closed
 
     def _turn_soon(self) -> None:
         """Run a turn now, unless more sockets are about to be read. In that case one later turn serves them
@@ -522,17 +527,17 @@ class Node:
         self._is_turning = True
         try:
             if is_timed:
-                self._begin_slice(self._nursery)
+                self._begin_slices(self._nursery)
             self._turn(self._nursery)
             self._run_after_results()
         except Exception as error:
             self._failure = error
-            self._failed.set()
+            self._has_failed.set()
         self._is_turning = False
         due_at = min(self.reads.next_due_at(), self.applier.next_due_at(), self._announce_at)
         self._clock.on_turn_ended(self.raft.ticks_until_due(), due_at)
 
-    def _begin_slice(self, nursery: trio.Nursery) -> None:
+    def _begin_slices(self, nursery: trio.Nursery) -> None:
         """Begin new slices of entries and reads, and do periodic work. This runs only in timed turns, when
         the event loop has served its other work."""
         if current_time() >= self._announce_at:
@@ -585,16 +590,16 @@ class Node:
         # A leader's inputs may have been waiting since its last turn (`Raft.can_defer`), so its clock
         # advances after them. Any other node's inputs are new, so its clock advances first: a backdated
         # heartbeat would shorten the election timeout, and a backdated PreVote would seem premature.
-        ticks_after = ticks if self.is_leader else 0
-        if ticks > ticks_after:
+        ticks_after_inputs = ticks if self.is_leader else 0
+        if ticks > ticks_after_inputs:
             self.raft.advance_clock(ticks)
-        arrived, self._arrived = self._arrived, []
-        for step in arrived:
-            step()
+        inputs, self._raft_inputs = self._raft_inputs, []
+        for give_input in inputs:
+            give_input()
         if self.raft.may_have_contradiction:
             self._contradictions.heed()
         if ticks:
-            self.raft.advance_clock(ticks_after)
+            self.raft.advance_clock(ticks_after_inputs)
             if self.raft.is_tick_due:
                 self._transfers.sample()
                 self.raft.tick(0)
@@ -669,6 +674,8 @@ class Node:
         return self.state_machine.view(applier.tables) if applier.is_readable else None
 
     def _attempt_read(self, rows_max: int, work: Callable[[], None]) -> int | None:
+        """Run a read on the event loop. Return the number of rows that it touched, or None if it needs a
+        worker."""
         try:
             self.applier.tables.attempt(rows_max, work)
         except NeedsWorker:
@@ -718,12 +725,14 @@ class Node:
     async def _load_log(self, log_read: LogRead) -> None:
         load = partial(self._store.load_entries, log_read.first_index, log_read.max_bytes)
         try:
-            answer = partial(self.raft.on_log_loaded, log_read.follower, *await trio.to_thread.run_sync(load))
+            raft_input = partial(
+                self.raft.on_log_loaded, log_read.follower, *await trio.to_thread.run_sync(load)
+            )
         except Trimmed as trimmed:
-            answer = partial(
+            raft_input = partial(
                 self.raft.on_log_trimmed, log_read.follower, trimmed.base_index, trimmed.base_term
             )
-        self._arrived.append(answer)
+        self._raft_inputs.append(raft_input)
         self._clock.wake()
 
     def _change_soft_state(self, soft_state: SoftState) -> None:
@@ -734,7 +743,8 @@ class Node:
             if soft_state.role is Role.LEADER:
                 self._cluster_clock.on_elected()
         self.quorum.note(has_leader=self.has_leader)
-        self.leader_changes += soft_state.leader not in (None, previous.leader)
+        if soft_state.leader not in (None, previous.leader):
+            self.leader_changes += 1
         if self.has_leader:
             self.announce()
         else:

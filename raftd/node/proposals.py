@@ -57,22 +57,24 @@ class Submission:
 
 
 @dataclass(slots=True)
-class _Deferred:
-    """A submission that finishes when its entry is applied. `known` holds the results of its leading commands
-    that were evaluated."""
+class _DeferredSubmission:
+    """A submission that finishes when its entry is applied. `known_results` holds the results of its leading
+    commands that were evaluated."""
 
     submission: Submission
     group: Group
     """The remaining commands, which are deferred."""
-    known: GroupResults = ()
+    known_results: GroupResults = ()
 
     def results(self, deferred_results: GroupResults) -> GroupResults:
         """Return the results of all the submission's commands, given those of the deferred ones."""
-        return [*one_by_one(self.known), *one_by_one(deferred_results)] if self.known else deferred_results
+        if not self.known_results:
+            return deferred_results
+        return [*one_by_one(self.known_results), *one_by_one(deferred_results)]
 
 
 @dataclass(slots=True)
-class _Proposed:
+class _ProposedEntry:
     """An entry that this node has proposed, tracked until it is applied."""
 
     cluster_time_ms: int
@@ -86,7 +88,7 @@ class _Proposed:
     """Submissions whose commands were all evaluated."""
     results: list[GroupResults] = field(default_factory=list)
     """The results of `evaluated`."""
-    deferred: list[_Deferred] = field(default_factory=list)
+    deferred: list[_DeferredSubmission] = field(default_factory=list)
     revision: int = 0
     """The store's revision after the write sets."""
     is_answered: bool = False
@@ -111,23 +113,25 @@ class Proposals:
         self.answered_index, self.answered_revision = index, revision
         """The last entry whose results may have been delivered, and the store's revision after it."""
         self._applied_index = index
-        self._awaited_index = self._last_index = 0
+        self._awaited_index = 0
+        """The last committed entry whose application a submission waits for."""
+        self._last_proposed_index = 0
         self.waiting: deque[Submission] = deque()
         """The submissions that are not proposed yet."""
-        self._in_log: defaultdict[int, dict[int, _Proposed]] = defaultdict(dict)
-        self._commands = 0
-        self._bytes = 0
+        self._in_log: defaultdict[int, dict[int, _ProposedEntry]] = defaultdict(dict)
+        self._pending_commands = 0
+        self._pending_bytes = 0
         self.refused = 0
         """The number of commands refused since startup."""
 
     def __len__(self) -> int:
         """Return the number of pending commands."""
-        return self._commands
+        return self._pending_commands
 
     @property
     def size_bytes(self) -> int:
         """The size of the pending commands."""
-        return self._bytes
+        return self._pending_bytes
 
     def add(self, submission: Submission) -> None:
         """Queue a submission for the next entry, or refuse it at once if too much is pending."""
@@ -140,14 +144,14 @@ class Proposals:
         kind = submission.group.kinds[0]
         is_urgent = kind == Kind.LEASE_EXPIRE or kind == Kind.LEASE_CHECKPOINT
         if not is_urgent and (
-            self._commands + count > config.MAX_PENDING_COMMANDS
-            or self._bytes + submission.size_bytes > config.MAX_PENDING_BYTES
+            self._pending_commands + count > config.MAX_PENDING_COMMANDS
+            or self._pending_bytes + submission.size_bytes > config.MAX_PENDING_BYTES
         ):
             self.refused += count
             submission.done(Refusal.OVERLOADED)
             return
-        self._commands += count
-        self._bytes += submission.size_bytes
+        self._pending_commands += count
+        self._pending_bytes += submission.size_bytes
         if is_urgent:
             self.waiting.appendleft(submission)
         else:
@@ -181,36 +185,39 @@ class Proposals:
                     return  # too much in flight, or a leadership transfer: both end soon
                 for _ in batch:
                     self.waiting.popleft()
-                self._end(batch, Refusal.NOT_LEADER)
+                self._refuse(batch, Refusal.NOT_LEADER)
                 continue
-            revision = self._evaluator.revision
+            revision_before = self._evaluator.revision
             proposed = self._build_entry(batch, cluster_time_ms)
-            deferred = [part.group for part in proposed.deferred]
+            deferred_groups = [part.group for part in proposed.deferred]
             users = [part.submission.user for part in proposed.deferred]
             if proposed.write_sets:
-                payload = encode_payload(cluster_time_ms, deferred, revision or 0, proposed.write_sets, users)
+                payload = encode_payload(
+                    cluster_time_ms, deferred_groups, revision_before or 0, proposed.write_sets, users
+                )
             else:
                 users = proposed.users + users
-                payload = encode_payload(cluster_time_ms, proposed.commands + deferred, users=users)
-            entry = raft.propose(payload)
-            if not isinstance(entry, Proposed):
-                if revision is not None:
-                    self._evaluator.forget_last(self._last_index)
+                payload = encode_payload(cluster_time_ms, proposed.commands + deferred_groups, users=users)
+            outcome = raft.propose(payload)
+            if not isinstance(outcome, Proposed):
+                if revision_before is not None:
+                    self._evaluator.forget_last(self._last_proposed_index)
                 return
             for _ in proposed.submissions:
                 self.waiting.popleft()
-            self._evaluator.on_proposed(entry.index, deferred)
-            self._last_index = entry.index
-            self._in_log[entry.index][entry.term] = proposed
+            self._evaluator.on_proposed(outcome.index, deferred_groups)
+            self._last_proposed_index = outcome.index
+            self._in_log[outcome.index][outcome.term] = proposed
 
-    def _build_entry(self, batch: Sequence[Submission], cluster_time_ms: int) -> _Proposed:
+    def _build_entry(self, batch: Sequence[Submission], cluster_time_ms: int) -> _ProposedEntry:
         """Evaluate the leading submissions of `batch`, and return what the next entry will hold. The
         submissions that are left out keep waiting.
 
         Every node applies an entry's write sets first, and its deferred commands after them. So once one
         command is deferred, no later command may be evaluated into this entry, or it would take effect ahead
         of the deferred one. A submission can be split at that point: its evaluated commands go into the write
-        sets, and their results wait in `_Deferred.known` until the remaining commands have been applied.
+        sets, and their results wait in `_DeferredSubmission.known_results` until the remaining commands have
+        been applied.
 
         What happens to the submissions after a deferred command depends on that command:
 
@@ -225,7 +232,7 @@ class Proposals:
         of a deferred command for a new command, and the command would run twice.
         """
         evaluator = self._evaluator
-        proposed = _Proposed(cluster_time_ms)
+        proposed = _ProposedEntry(cluster_time_ms)
         size_bytes = 0
         is_state_known = evaluator.revision is not None
         for submission in batch:
@@ -237,18 +244,20 @@ class Proposals:
             write_set = (
                 evaluator.evaluate(group, submission.user) if is_new and not proposed.deferred else None
             )
-            count = 0 if write_set is None else len(write_set.sequences)
-            is_whole = count == len(group.sequences)
+            evaluated_count = 0 if write_set is None else len(write_set.sequences)
+            is_fully_evaluated = evaluated_count == len(group.sequences)
             if write_set is not None:
                 proposed.write_sets.append(write_set)
-                proposed.commands.append(group if is_whole else group.between(0, count))
+                proposed.commands.append(group if is_fully_evaluated else group.between(0, evaluated_count))
                 proposed.users.append(submission.user)
                 proposed.revision = first_revision - 1 + revisions_of(write_set)
             results = () if write_set is None else results_of(write_set, first_revision)
-            if write_set is None or not is_whole:
-                rest = group.between(count, len(group.sequences)) if count else group
-                proposed.deferred.append(_Deferred(submission, rest, results))
-                is_state_known = is_state_known and has_no_key_changes(rest)
+            if write_set is None or not is_fully_evaluated:
+                deferred_group = (
+                    group.between(evaluated_count, len(group.sequences)) if evaluated_count else group
+                )
+                proposed.deferred.append(_DeferredSubmission(submission, deferred_group, results))
+                is_state_known = is_state_known and has_no_key_changes(deferred_group)
                 continue
             proposed.evaluated.append(submission)
             proposed.results.append(results)
@@ -266,15 +275,15 @@ class Proposals:
         client. If any command at this index is still unanswered, `_awaited_index` makes the node apply the
         entry without the usual delay.
         """
-        pending = self._in_log.get(entry.index)
-        if pending is None:
+        entries_by_term = self._in_log.get(entry.index)
+        if entries_by_term is None:
             return
-        proposed = pending.get(entry.term)
+        proposed = entries_by_term.get(entry.term)
         if proposed is not None and proposed.evaluated:
             proposed.is_answered = True
             self.answered_index, self.answered_revision = entry.index, proposed.revision
             self._finish(proposed.evaluated, proposed.results)
-        if len(pending) > 1 or proposed is None or proposed.deferred:
+        if len(entries_by_term) > 1 or proposed is None or proposed.deferred:
             self._awaited_index = entry.index
 
     def has_waiters_after(self, applied_index: int) -> bool:
@@ -288,17 +297,17 @@ class Proposals:
 
         `entry` may be the last of a batch. The batch's other entries have the same term, and no deferred
         commands."""
-        proposed: _Proposed | None = None
+        proposed: _ProposedEntry | None = None
         while self._applied_index < entry.index:
             self._applied_index += 1
-            pending = self._in_log.pop(self._applied_index, {})
-            proposed = pending.pop(entry.term, None)
-            for overwritten in pending.values():
-                self._end(overwritten.submissions, Refusal.OVERWRITTEN)
+            entries_by_term = self._in_log.pop(self._applied_index, {})
+            proposed = entries_by_term.pop(entry.term, None)
+            for overwritten in entries_by_term.values():
+                self._refuse(overwritten.submissions, Refusal.OVERWRITTEN)
         if applied.divergence is not None:
             # The evaluator has counted writes that the tables lack. Entries evaluated on top of those writes
             # would raise the alarm again as soon as an operator has cleared it.
-            self._evaluator.forget_last(max(entry.index, self._last_index))
+            self._evaluator.forget_last(max(entry.index, self._last_proposed_index))
         self._evaluator.on_applied(entry.index, applied)
         self.answered_index = max(self.answered_index, entry.index)
         self.answered_revision = max(self.answered_revision, applied.revision)
@@ -311,13 +320,13 @@ class Proposals:
         elif deferred := proposed.deferred:
             # The results of evaluated groups come first, whether the log has their write sets or their
             # commands.
-            highest = applied.highest_numbers[-len(deferred) :]
+            highest_numbers = applied.highest_numbers[-len(deferred) :]
             self._evaluator.learn_sessions(
                 entry.index,
                 proposed.cluster_time_ms,
                 [part.group for part in deferred],
                 [part.submission.user for part in deferred],
-                highest,
+                highest_numbers,
             )
             results = applied.results[len(proposed.commands) :]
             self._finish(
@@ -345,15 +354,15 @@ class Proposals:
             batch.append(submission)
         return batch
 
-    def _end(self, batch: Sequence[Submission], refusal: Refusal) -> None:
+    def _refuse(self, batch: Sequence[Submission], refusal: Refusal) -> None:
         for submission in batch:
             self._forget(submission)
             self.refused += len(submission.group.kinds)
             _answer(submission, refusal)
 
     def _forget(self, submission: Submission) -> None:
-        self._commands -= len(submission.group.kinds)
-        self._bytes -= submission.size_bytes
+        self._pending_commands -= len(submission.group.kinds)
+        self._pending_bytes -= submission.size_bytes
 
 
 def in_entries(group: Group) -> Iterator[tuple[Group, int]]:

@@ -53,8 +53,8 @@ NETWORK_S_PER_ROUND: Final = 0.001
 
 
 class ReadScheduler:
-    """Invariant: each read finishes exactly once. Until then it is in exactly one of `_arrived`, `_rounds`,
-    `_waiting`, `_held`, one of the queues, or a running batch."""
+    """Invariant: each read finishes exactly once. Until then it is in exactly one of `_awaiting_round`,
+    `_rounds`, `_awaiting_state`, `_held`, one of the queues, or a running batch."""
 
     def __init__(
         self,
@@ -82,30 +82,34 @@ class ReadScheduler:
         self._applier = applier
         self._tables = tables
         self._wake = wake
-        self._arrived: list[Read[Any]] = []
+        self._awaiting_round: list[Read[Any]] = []
         self._may_have_serializable = False
-        """False if all reads in `_arrived` are linearizable."""
+        """False if all reads in `_awaiting_round` are linearizable."""
         self._rounds: dict[int, list[Read[Any]]] = {}
-        self._waiting: list[Read[Any]] = []
+        """The reads of each round in flight, by its token."""
+        self._awaiting_state: list[Read[Any]] = []
         self._held: list[Read[Any]] = []
+        """The reads whose clients have no capacity for a reply."""
         # Separate queues, so that cheap reads never wait behind costly ones.
         self._for_loop = ReadQueue()
         self._for_small_worker = ReadQueue()
         self._for_range_workers = ReadQueue()
         self._for_large_worker = ReadQueue()
         self._slice_rows = 0
-        self._last_token = 0
+        self._last_round_token = 0
         self._retry_at = -math.inf
         self._expire_at = math.inf
-        self._progress = (-1, -1)
-        """The applied index and the flushed index when `_waiting` was last examined."""
+        self._examined_at_indexes = (-1, -1)
+        """The applied index and the flushed index when `_awaiting_state` was last examined."""
 
     def __len__(self) -> int:
         return self.pending
 
     def add(self, reads: Sequence[Read[Any]]) -> None:
         """Accept reads, or refuse them at once if too many are pending or this node's data is wrong."""
-        for_round, local, refused = [], [], []
+        for_round = []
+        without_round = []
+        refused = []
         for read in reads:
             if self.has_wrong_data and not read.internal:
                 read.done(errors.WRONG_DATA.status())
@@ -119,16 +123,18 @@ class ReadScheduler:
                     for_round.append(read)
                     self._may_have_serializable = True
                 else:
-                    local.append(read)
-        self._park(self._arrived, for_round)
-        self._start(local)
+                    without_round.append(read)
+        self._park(self._awaiting_round, for_round)
+        self._start(without_round)
         for read in refused:
             read.done(errors.TOO_MANY_REQUESTS.status())
 
     @property
     def is_turn_needed(self) -> bool:
         """True if a turn would help a read now: by beginning its round, or by applying entries."""
-        return bool(self._waiting) or (bool(self._arrived) and len(self._rounds) < self._rounds_max)
+        return bool(self._awaiting_state) or (
+            bool(self._awaiting_round) and len(self._rounds) < self._rounds_max
+        )
 
     def begin_round(self, raft: Raft) -> None:
         """Start one ReadIndex round for all reads that have arrived, if a leader is known. Without one,
@@ -143,20 +149,22 @@ class ReadScheduler:
         """
         if raft.leader is None and self._may_have_serializable:
             self._may_have_serializable = False
-            arrived, self._arrived = self._arrived, [read for read in self._arrived if read.linearizable]
+            arrived = self._awaiting_round
+            self._awaiting_round = [read for read in arrived if read.linearizable]
             self._start([read for read in arrived if not read.linearizable])
-        may_begin = bool(self._arrived) and len(self._rounds) < self._rounds_max
+        may_begin = bool(self._awaiting_round) and len(self._rounds) < self._rounds_max
         if may_begin and raft.leader is not None and current_time() >= self._retry_at:
-            self._last_token += 1
-            self._rounds[self._last_token], self._arrived = self._arrived, []
-            raft.read_index(self._last_token)
+            self._last_round_token += 1
+            self._rounds[self._last_round_token] = self._awaiting_round
+            self._awaiting_round = []
+            raft.read_index(self._last_round_token)
 
     def on_round_ended(self, state: ReadState) -> None:
         """Release the reads of a round. If the round failed, they join a later one."""
         reads = self._rounds.pop(state.token)
         self._rounds_max = 1 + int(self.network_s() / NETWORK_S_PER_ROUND)
         if state.index is None:
-            self._arrived = reads + self._arrived
+            self._awaiting_round = reads + self._awaiting_round
             self._may_have_serializable = True
             self._retry_at = current_time() + config.READ_RETRY_S
             return
@@ -172,10 +180,10 @@ class ReadScheduler:
 
     def dispatch(self) -> None:
         """Run the reads whose required state is now available."""
-        progress = (self._tables.applied_index, self._tables.flushed_index)
-        if progress != self._progress:
-            self._progress = progress
-            waiting, self._waiting = self._waiting, []
+        indexes = (self._tables.applied_index, self._tables.flushed_index)
+        if indexes != self._examined_at_indexes:
+            self._examined_at_indexes = indexes
+            waiting, self._awaiting_state = self._awaiting_state, []
             self._start(waiting)
         self._serve_on_loop()
 
@@ -189,24 +197,24 @@ class ReadScheduler:
         if current_time() < self._expire_at:
             return
         self._expire_at = math.inf
-        for reads in (self._arrived, self._waiting, self._held, *self._rounds.values()):
-            error = errors.TIMEOUT_APPLIED_INDEX if reads is self._waiting else errors.TIMEOUT
-            before = reads[:]
+        for reads in (self._awaiting_round, self._awaiting_state, self._held, *self._rounds.values()):
+            error = errors.TIMEOUT_APPLIED_INDEX if reads is self._awaiting_state else errors.TIMEOUT
+            parked_reads = reads[:]
             reads.clear()
-            self._park(reads, self._drop_expired(before, error))
+            self._park(reads, self._drop_expired(parked_reads, error))
 
     def refuse_unreachable(self) -> None:
         """Fail the reads that wait for a later revision, because no more entries will be applied."""
         revision = self._tables.applied_revision
-        ahead = [read for read in self._waiting if read.min_revision > revision]
-        self._waiting = [read for read in self._waiting if read.min_revision <= revision]
-        for read in ahead:
+        unreachable_reads = [read for read in self._awaiting_state if read.min_revision > revision]
+        self._awaiting_state = [read for read in self._awaiting_state if read.min_revision <= revision]
+        for read in unreachable_reads:
             self._finish(read, errors.REVISION_UNREACHABLE.status())
 
     def refuse_waiting(self, refusal: errors.Status) -> None:
         """Fail the clients' reads that wait for the leader or for entries."""
         refused: list[Read[Any]] = []
-        for reads in (self._arrived, self._waiting, *self._rounds.values()):
+        for reads in (self._awaiting_round, self._awaiting_state, *self._rounds.values()):
             refused += [read for read in reads if not read.internal]
             reads[:] = [read for read in reads if read.internal]
         for read in refused:
@@ -216,14 +224,14 @@ class ReadScheduler:
         """Return when a failed round is to be retried or a deadline checked; infinite if neither is due."""
         if not self.pending:
             return math.inf
-        retries = self._arrived and self._retry_at > current_time()
-        return min(self._retry_at, self._expire_at) if retries else self._expire_at
+        is_retry_pending = self._awaiting_round and self._retry_at > current_time()
+        return min(self._retry_at, self._expire_at) if is_retry_pending else self._expire_at
 
     async def run(self) -> None:
         """Serve the workers' queues until cancelled."""
         async with trio.open_nursery() as nursery:
-            small_batch = SERVER_LIMITS.message_operations_max
-            nursery.start_soon(self._serve_on_worker, self._for_small_worker, Budget.WORKER, small_batch)
+            small_batch_max = SERVER_LIMITS.message_operations_max
+            nursery.start_soon(self._serve_on_worker, self._for_small_worker, Budget.WORKER, small_batch_max)
             for _ in range(config.MAX_CONCURRENT_SCANS):
                 nursery.start_soon(self._serve_on_worker, self._for_range_workers, Budget.WORKER, 1)
             nursery.start_soon(self._serve_on_worker, self._for_large_worker, Budget.UNLIMITED, 1)
@@ -232,17 +240,17 @@ class ReadScheduler:
         """Queue each read whose required state is available, and park the others."""
         if not reads:
             return
-        behind: list[Read[Any]] = []
+        waiting_reads: list[Read[Any]] = []
         for read in reads:
             if not self._has_state(read):
-                behind.append(read)
+                waiting_reads.append(read)
             elif read.run is read_nothing:  # a barrier need not wait while a worker has the state
                 self._answer(read, b"")
             elif read.cost is Cost.SCAN or not self._applier.is_in_memory:
                 self._leave_to_worker(read)
             else:
                 self._for_loop.put(read)
-        self._park(self._waiting, behind)
+        self._park(self._awaiting_state, waiting_reads)
         self._serve_on_loop()
 
     def _has_state(self, read: Read[Any]) -> bool:
@@ -319,7 +327,10 @@ class ReadScheduler:
             ready: list[Read[Any]] = []
             held: list[Read[Any]] = []
             for read in self._drop_expired(taken, errors.TIMEOUT):
-                (ready if read.has_capacity() else held).append(read)
+                if read.has_capacity():
+                    ready.append(read)
+                else:
+                    held.append(read)
             self._hold(held)
             if ready:
                 queue.put_back(await self._run_batch(ReadBatch(ready, budget)))
@@ -349,13 +360,14 @@ class ReadScheduler:
         self._finish(read, answer)
 
     def _park(self, parked: list[Read[Any]], reads: Sequence[Read[Any]]) -> None:
+        """Add reads to one of the lists that `expire` sweeps, and schedule the sweep."""
         if not reads:
             return
         parked += reads
         # Nearby deadlines share one sweep. There is a sweep even without a deadline, for abandoned reads.
         now = current_time()
-        nearest = min([read.deadline for read in reads])
-        due_at = min(max(nearest, now + config.READ_RETRY_S), now + RETRY_S)
+        nearest_deadline = min([read.deadline for read in reads])
+        due_at = min(max(nearest_deadline, now + config.READ_RETRY_S), now + RETRY_S)
         self._expire_at = min(self._expire_at, due_at)
 
     def _drop_expired(self, reads: Sequence[Read[Any]], error: errors.Error) -> list[Read[Any]]:
@@ -364,7 +376,10 @@ class ReadScheduler:
         live: list[Read[Any]] = []
         expired: list[Read[Any]] = []
         for read in reads:
-            (expired if read.is_abandoned or read.deadline <= now else live).append(read)
+            if read.is_abandoned or read.deadline <= now:
+                expired.append(read)
+            else:
+                live.append(read)
         for read in expired:
             self._finish(read, error.status())
         return live

@@ -61,18 +61,20 @@ def _with_timers[C: NodeOptions](node: C) -> C:
 
 
 def _with_peer_urls[C: NodeOptions](node: C) -> C:
-    secure = tuple(filter(is_secure, node.listen_peer_urls))
-    if secure and secure != node.listen_peer_urls:
+    secure_urls = tuple(filter(is_secure, node.listen_peer_urls))
+    if secure_urls and secure_urls != node.listen_peer_urls:
         reason = "any process could impersonate a member at its plaintext URLs, so they are not served"
-        node = replace(node.corrected("listen-peer-urls", reason), listen_peer_urls=secure)
+        node = replace(node.corrected("listen-peer-urls", reason), listen_peer_urls=secure_urls)
     # As in etcd, --initial-cluster may spell this member's address differently, such as with a host name. If
     # all the URLs that it lists for this member lead to this node, advertise them, so that the two settings
     # agree.
-    listed = tuple(url for name, url in node.initial_cluster if name == node.name)
-    own = node.initial_advertise_peer_urls or node.listen_peer_urls
-    matches = _is_same if node.initial_advertise_peer_urls else _is_served_by
-    if not set(listed) <= set(own) and all(any(matches(url, other) for other in own) for url in listed):
-        return replace(node, initial_advertise_peer_urls=listed)
+    listed_urls = tuple(url for name, url in node.initial_cluster if name == node.name)
+    own_urls = node.initial_advertise_peer_urls or node.listen_peer_urls
+    matches = _is_same_address if node.initial_advertise_peer_urls else _is_served_by
+    if not set(listed_urls) <= set(own_urls) and all(
+        any(matches(url, other) for other in own_urls) for url in listed_urls
+    ):
+        return replace(node, initial_advertise_peer_urls=listed_urls)
     return node
 
 
@@ -80,18 +82,18 @@ def may_lead_to(url: str, listen_url: str) -> bool:
     """True if a connection to `url` might reach the listener, which includes the cases where we cannot tell.
     Blocks on DNS."""
     is_unknown = _host_of(listen_url) in _ANY_HOST or not _addresses_of(_host_of(url))
-    return is_secure(url) == is_secure(listen_url) and (is_unknown or _is_same(url, listen_url))
+    return is_secure(url) == is_secure(listen_url) and (is_unknown or _is_same_address(url, listen_url))
 
 
 def _is_served_by(url: str, listen_url: str) -> bool:
     """True if connections to `url` reach the listener. For a wildcard listener, only the scheme and the port
     are compared, because a pod's name may not resolve until the pod is ready."""
     if _host_of(listen_url) not in _ANY_HOST or socket_path(url):
-        return _is_same(url, listen_url)
+        return _is_same_address(url, listen_url)
     return (is_secure(url), urlsplit(url).port) == (is_secure(listen_url), urlsplit(listen_url).port)
 
 
-def _is_same(url: str, other: str) -> bool:
+def _is_same_address(url: str, other: str) -> bool:
     """True if two URLs have the same scheme and port, and their hosts share an IP address. Blocks on DNS."""
     if socket_path(url) or socket_path(other):
         return url == other
@@ -165,9 +167,10 @@ def problems(node: NodeOptions, invalid: Collection[str]) -> Iterator[str]:
         yield from _restore_problems(node)
     try:
         # Reading `retention` parses the flag, which requires a valid mode.
-        _ = "auto-compaction-mode" in invalid or node.retention
+        if "auto-compaction-mode" not in invalid:
+            _ = node.retention
     except ValueError as error:
-        yield (f"--auto-compaction-retention {node.auto_compaction_retention}: expected {error}")
+        yield f"--auto-compaction-retention {node.auto_compaction_retention}: expected {error}"
     yield from problem_of(lambda: check_audit_log(node.audit_log))
     if _MEMBER_FLAGS.isdisjoint(invalid):
         yield from _address_problems(node)
@@ -178,9 +181,9 @@ def problems(node: NodeOptions, invalid: Collection[str]) -> Iterator[str]:
 
 def _restore_problems(node: NodeOptions) -> Iterator[str]:
     if node.bump_revision != BUMP_REVISION_AUTO and bool(node.bump_revision) != node.mark_compacted:
-        yield ("--bump-revision and --mark-compacted must be used together; specify both or neither")
+        yield "--bump-revision and --mark-compacted must be used together; specify both or neither"
     if node.bump_revision and node.restore is None and not node.force_new_cluster:
-        yield ("--bump-revision requires --restore or --force-new-cluster; add one of them, or remove it")
+        yield "--bump-revision requires --restore or --force-new-cluster; add one of them, or remove it"
 
 
 def _address_problems(node: NodeOptions) -> Iterator[str]:

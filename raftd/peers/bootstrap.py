@@ -36,9 +36,9 @@ log = get_logger()
 
 Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 
-_EXISTS = (Reason.CLUSTER_EXISTS, Reason.WAITING_TO_REJOIN)
+_CLUSTER_EXISTS_REASONS = (Reason.CLUSTER_EXISTS, Reason.WAITING_TO_REJOIN)
 """The refusals that `BootstrapHandshake.identify` sends once the cluster exists."""
-_EMPTY = (Reason.WAITING_TO_REJOIN, Reason.OTHER_INITIAL_CLUSTER)
+_NO_DATA_REASONS = (Reason.WAITING_TO_REJOIN, Reason.OTHER_INITIAL_CLUSTER)
 """The refusals that `BootstrapHandshake.identify` sends only while its node has no data."""
 _IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
 
@@ -92,12 +92,12 @@ async def enquire(
 ) -> dict[str, peer_pb2.IdentifyReply]:
     """Like `clusters_at`, but return the whole replies."""
     request = peer_pb2.IdentifyRequest(name=own_name, format=config.PEER_FORMAT, is_enquiry=True)
-    found: dict[str, peer_pb2.IdentifyReply] = {}
+    replies: dict[str, peer_pb2.IdentifyReply] = {}
 
     async def ask(name: str, url: str) -> None:
         try:
             async with dial(address_of(url)) as channel:
-                found[name] = await channel.unary(_IDENTIFY, request, timeout=REQUEST_TIMEOUT_S)
+                replies[name] = await channel.unary(_IDENTIFY, request, timeout=REQUEST_TIMEOUT_S)
         except Status as failed:
             if failures is not None:
                 failures[name] = failed
@@ -105,7 +105,7 @@ async def enquire(
     async with trio.open_nursery() as nursery:
         for name, url in urls.items():
             nursery.start_soon(ask, name, url)
-    return found
+    return replies
 
 
 def _refusal(text: str, reason: Reason | None = None) -> Status:
@@ -141,14 +141,15 @@ class BootstrapHandshake:
         """The recovery that this node's cluster has come from, if any."""
         self.may_bootstrap = True
         """False if this node waits to join a cluster that others have bootstrapped."""
-        self._cluster_id = cluster_id
-        self._token = token + restored_from
+        self._directory_cluster_id = cluster_id
+        self._token_with_origin = token + restored_from
+        """The token that peers compare. It differs from `token` only in a restored member."""
         self._dial = dial
         self._me = me
         self._initial_cluster = initial_cluster
         self._cluster: Cluster | None = None
         self._initial_membership = b""
-        self._reasons: dict[str, str] = {}
+        self._failure_texts: dict[str, str] = {}
         """For each peer that could not be asked: the latest reason."""
 
     def joined(self, cluster: Cluster, initial_membership: ClusterIdentity | None = None) -> None:
@@ -157,7 +158,7 @@ class BootstrapHandshake:
         self._cluster = cluster
         # Do not offer the membership of a restored cluster: its initial members need each other's proposals
         # for the first revision, so none of them can simply adopt the result.
-        if initial_membership is not None and self._token == self.token:
+        if initial_membership is not None and self._token_with_origin == self.token:
             self._initial_membership = encode_membership(initial_membership)
 
     def dialled_as(self, member_id: str) -> None:
@@ -179,12 +180,12 @@ class BootstrapHandshake:
                 errors.PERMISSION_DENIED, f"the certificate belongs to {name}, not to {request.name}"
             )
         if request.is_enquiry:
-            cluster_id = self._cluster.cluster_id if self._cluster else self._cluster_id() or 0
+            cluster_id = self._cluster.cluster_id if self._cluster else self._directory_cluster_id() or 0
             return peer_pb2.IdentifyReply(name=self._me.name, cluster_id=cluster_id, recovery=self.recovery)
         if refusal := self._refusal_of(request):
             event = (
                 "the request came from a node without data"
-                if refusal.reason in _EXISTS
+                if refusal.reason in _CLUSTER_EXISTS_REASONS
                 else "the request came from a node of another cluster"
             )
             # A node that is waiting to rejoin does not warn, because it cannot tell whether the caller has
@@ -192,7 +193,7 @@ class BootstrapHandshake:
             if refusal.reason is not Reason.WAITING_TO_REJOIN:
                 log.warning(event, peer=request.name, reason=refusal.text)
             raise refusal
-        if self._cluster is None and self._cluster_id() is not None:
+        if self._cluster is None and self._directory_cluster_id() is not None:
             raise Status(errors.UNAVAILABLE, f"node {self._me.name} has not loaded its cluster yet")
         return peer_pb2.IdentifyReply(
             name=self._me.name,
@@ -208,43 +209,45 @@ class BootstrapHandshake:
 
     @property
     def _knows_cluster(self) -> bool:
-        return self._cluster is not None or self.has_seen_cluster or self._cluster_id() is not None
+        return self._cluster is not None or self.has_seen_cluster or self._directory_cluster_id() is not None
 
     def _refusal_of(self, request: peer_pb2.IdentifyRequest) -> Status | None:
-        me = self._me.name
+        own_name = self._me.name
         if request.format != config.PEER_FORMAT:
-            return _refusal(f"node {me} speaks peer format {config.PEER_FORMAT}, not {request.format}")
+            return _refusal(f"node {own_name} speaks peer format {config.PEER_FORMAT}, not {request.format}")
         # A member of a restored cluster that has lost its data does not need the snapshot to return.
         is_returning = request.cluster_token == self.token and self._knows_cluster
-        if request.cluster_token != self._token and not is_returning:
-            text = f"node {me} has --initial-cluster-token {self._token!r}, not {request.cluster_token!r}"
+        if request.cluster_token != self._token_with_origin and not is_returning:
+            own_token = self._token_with_origin
+            text = f"node {own_name} has --initial-cluster-token {own_token!r}, not {request.cluster_token!r}"
             return _refusal(text, Reason.OTHER_CLUSTER_TOKEN)
         if self._cluster is not None:
-            known = {member.name: member.id for member in self._cluster.members}
-            if request.name not in known:
+            id_by_name = {member.name: member.id for member in self._cluster.members}
+            if request.name not in id_by_name:
                 text = f"node {request.name} is not a member of cluster {self._cluster.cluster_id:x}"
                 return _refusal(text, Reason.CLUSTER_EXISTS)
-            if known[request.name] != request.member_id:
+            if id_by_name[request.name] != request.member_id:
                 return _refusal(
                     f"cluster {self._cluster.cluster_id:x} knows {request.name} as member "
-                    f"{known[request.name]:x}, but its data directory is {request.member_id:x}: the data was "
-                    f"wiped or replaced; put the old directory back, wait for --auto-replace-after, or run "
-                    f"`clientctl member replace {request.name}`",
+                    f"{id_by_name[request.name]:x}, but its data directory is {request.member_id:x}: the "
+                    "data was wiped or replaced; put the old directory back, wait for --auto-replace-after, "
+                    f"or run `clientctl member replace {request.name}`",
                     Reason.CLUSTER_EXISTS,
                 )
         elif self.has_seen_cluster:
             return _refusal(
-                f"node {request.name} is not a member of cluster {self.token!r}, which node {me} is waiting "
-                "to rejoin: if no member has data any more, stop all nodes and empty their data directories",
+                f"node {request.name} is not a member of cluster {self.token!r}, which node {own_name} is "
+                "waiting to rejoin: if no member has data any more, stop all nodes and empty their data "
+                "directories",
                 Reason.WAITING_TO_REJOIN,
             )
         elif not self._knows_cluster and request.initial_cluster != canonical(self._initial_cluster):
-            mine = canonical(self._initial_cluster)
-            text = f"node {me} has --initial-cluster {mine!r}, not {request.initial_cluster!r}"
+            own_flag = canonical(self._initial_cluster)
+            text = f"node {own_name} has --initial-cluster {own_flag!r}, not {request.initial_cluster!r}"
             return _refusal(text, Reason.OTHER_INITIAL_CLUSTER)
-        if request.member_id == self._me.id and request.name != me:
+        if request.member_id == self._me.id and request.name != own_name:
             return _refusal(
-                f"nodes {me} and {request.name} have the same data directory identity: one is a copy"
+                f"nodes {own_name} and {request.name} have the same data directory identity: one is a copy"
             )
         return None
 
@@ -254,35 +257,36 @@ class BootstrapHandshake:
 
         A node may be rebuilt while the others wait, so the answers count only once two rounds in a row
         agree."""
-        others = [name for name in self._initial_cluster if name != self._me.name]
-        for name in others:
+        other_names = [name for name in self._initial_cluster if name != self._me.name]
+        for name in other_names:
             address = address_of(self._initial_cluster[name])
             log.info("waiting for a member to form the cluster", peer=name, address=address)
-        previous: dict[str, int] = {}
-        awaited: list[str] = []
+        previous_ids: dict[str, int] = {}
+        reported_missing: list[str] = []
         warn_at = current_time() + SLOW_INTERVAL_S
         while True:
-            replies = await self._ask_all(others)
-            if encoded := next((reply.founded_as for reply in replies.values() if reply.founded_as), None):
+            replies = await self._ask_all(other_names)
+            if membership := next((reply.founded_as for reply in replies.values() if reply.founded_as), None):
                 # Adopt the cluster without waiting for the other initial members, one of which may be gone.
                 # The responder has checked that this directory is a member.
-                return decode_membership(encoded, META, "")
+                return decode_membership(membership, META, "")
             ids = {name: reply.member_id for name, reply in replies.items()}
-            missing = [name for name in others if name not in replies] or self._awaited_members(replies)
-            if not missing and ids == previous:
-                return self._cluster_of(replies)
-            previous = ids
-            if missing and missing != awaited:
-                on_waiting(awaited := missing)
+            missing = [name for name in other_names if name not in replies] or self._blocking_joiners(replies)
+            if not missing and ids == previous_ids:
+                return self._form_cluster_from(replies)
+            previous_ids = ids
+            if missing and missing != reported_missing:
+                reported_missing = missing
+                on_waiting(missing)
             if missing and current_time() >= warn_at:
                 warn_at = math.inf
-                reasons = [self._reasons[name] for name in missing if name in self._reasons]
+                reasons = [self._failure_texts[name] for name in missing if name in self._failure_texts]
                 event = "bootstrapping a new cluster requires all its members"
                 log.warning(event, missing=missing, reasons=reasons, remedy=self._remedy(replies))
             if missing:
                 await self._wait_for_any(missing)
 
-    def _awaited_members(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> list[str]:
+    def _blocking_joiners(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> list[str]:
         """Return the members that will only join and not bootstrap, if there are so many that the rest could
         not elect a leader for them to join."""
         joiners = [name for name, reply in replies.items() if reply.only_joins]
@@ -299,16 +303,16 @@ class BootstrapHandshake:
 
     def _remedy(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> str:
         """Return the advice for initial members that are waiting."""
-        if self._awaited_members(replies):
+        if self._blocking_joiners(replies):
             return (
                 f"they will only join an existing cluster: create {NEW_CLUSTER_FILE} in their data "
                 "directories, and restart them"
             )
-        if self._token == self.token:
+        if self._token_with_origin == self.token:
             return "start them, open their peer ports, or correct --initial-cluster on all nodes"
         return 'restore and start them, or see "Restore without a dead machine" in the restore guide'
 
-    def _cluster_of(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> ClusterIdentity:
+    def _form_cluster_from(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> ClusterIdentity:
         """Return the cluster that this node forms with all the others. Raises FormationRefused."""
         if self.has_seen_cluster:
             raise ClusterExists(
@@ -321,16 +325,16 @@ class BootstrapHandshake:
             )
             self.first_revision = max(self.first_revision, reply.first_revision)
         for member in initial_members:
-            same = [other.name for other in initial_members if other.id == member.id]
-            if len(same) > 1:
+            names = [other.name for other in initial_members if other.id == member.id]
+            if len(names) > 1:
                 raise FormationRefused(
-                    f"nodes {' and '.join(same)} have the same data directory identity: one is a copy"
+                    f"nodes {' and '.join(names)} have the same data directory identity: one is a copy"
                 )
         for name, reply in replies.items():
             if reply.payload_format < OLDEST_LEVEL:
                 raise FormationRefused(too_old_text(name))
         payload_format = min([PAYLOAD_FORMAT, *(reply.payload_format for reply in replies.values())])
-        cluster = form_cluster(self._token, initial_members, payload_format)
+        cluster = form_cluster(self._token_with_origin, initial_members, payload_format)
         for name, reply in replies.items():
             if reply.cluster_id not in (0, cluster.cluster_id):
                 raise ClusterExists(
@@ -342,7 +346,7 @@ class BootstrapHandshake:
 
     async def empty_members(self, members: Iterable[Member]) -> set[int]:
         """Return the ids of the members at whose address a node without their data answers."""
-        empty: set[int] = set()
+        empty_ids: set[int] = set()
 
         async def ask(member: Member) -> None:
             try:
@@ -350,14 +354,14 @@ class BootstrapHandshake:
                     reply = await channel.unary(_IDENTIFY, self._request(), timeout=config.IDENTIFY_TIMEOUT_S)
                 is_empty = not reply.cluster_id and reply.member_id != member.id
             except Status as failed:
-                is_empty = failed.reason in _EMPTY
+                is_empty = failed.reason in _NO_DATA_REASONS
             if is_empty:
-                empty.add(member.id)
+                empty_ids.add(member.id)
 
         async with trio.open_nursery() as nursery:
             for member in members:
                 nursery.start_soon(ask, member)
-        return empty
+        return empty_ids
 
     async def own_cluster(self) -> int:
         """Return the id of the cluster that this node's member belongs to; 0 if no other member confirms
@@ -369,7 +373,7 @@ class BootstrapHandshake:
 
     def _request(self) -> peer_pb2.IdentifyRequest:
         return peer_pb2.IdentifyRequest(
-            cluster_token=self._token,
+            cluster_token=self._token_with_origin,
             name=self._me.name,
             member_id=self._me.id,
             peer_urls=self._me.peer_urls,
@@ -398,6 +402,7 @@ class BootstrapHandshake:
             for name in names:
                 nursery.start_soon(ask, name)
         if refusals and not any(reply.founded_as for reply in replies.values()):
+            # Report `ClusterExists` only if there is no other refusal.
             raise min(refusals, key=lambda refusal: isinstance(refusal, ClusterExists))
         return replies
 
@@ -413,15 +418,15 @@ class BootstrapHandshake:
             if failed.code == errors.FAILED_PRECONDITION:
                 if failed.reason is Reason.OTHER_CLUSTER_TOKEN:
                     raise OtherOrigin(failed.text) from failed
-                refusal = ClusterExists if failed.reason in _EXISTS else FormationRefused
-                raise refusal(failed.text) from failed
-            if is_refusal(failed) and failed.text != self._reasons.get(name):
+                error_class = ClusterExists if failed.reason in _CLUSTER_EXISTS_REASONS else FormationRefused
+                raise error_class(failed.text) from failed
+            if is_refusal(failed) and failed.text != self._failure_texts.get(name):
                 log.warning(
                     "a member rejected this node, or was rejected by it", peer=name, reason=failed.text
                 )
-            self._reasons[name] = failed.text
+            self._failure_texts[name] = failed.text
             return None
-        self._reasons.pop(name, None)
+        self._failure_texts.pop(name, None)
         if reply.name != name:
             raise FormationRefused(
                 f"{address} is {reply.name} and not {name}: --initial-cluster has the wrong address"

@@ -81,11 +81,13 @@ _RUNS_TWICE_EVENT = (
     "two nodes appear to be running as the same member: stop the one that has a copy of the data directory"
 )
 
-_PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
-COMMANDS = _PEER["Commands"]
+_PEER_METHODS = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
+COMMANDS = _PEER_METHODS["Commands"]
 
 
 class Plane(StrEnum):
+    """The two kinds of stream between peers. The values are the names of their gRPC methods."""
+
     CONTROL = "Control"
     DATA = "Data"
 
@@ -112,7 +114,7 @@ class PeerTraffic:
 
 
 @dataclass(slots=True, eq=False)
-class _Accepted:
+class _AcceptedStream:
     """An open stream that a peer has dialed. `process` is the random id of the peer's process."""
 
     plane: Plane
@@ -136,9 +138,10 @@ class _Peer:
     announced_address: str = ""
     """The address that the peer announced; used only until a membership entry provides one."""
     dialled: dict[Plane, MessageStream] = field(default_factory=dict)
+    """For each plane, the stream that this node has opened."""
     accepted: dict[Plane, MessageStream] = field(default_factory=dict)
     """For each plane, the stream of `all_accepted` that was opened or used last."""
-    all_accepted: list[_Accepted] = field(default_factory=list)
+    all_accepted: list[_AcceptedStream] = field(default_factory=list)
     """A plane has several streams if the peer's machine has crashed and left a stream behind, or has been
     cloned."""
     reversed_planes: set[Plane] = field(default_factory=set)
@@ -152,6 +155,7 @@ class _Peer:
     data_stream: MessageStream | None = None
     """The stream that carries entries to the peer."""
     appeared: trio.Event = field(default_factory=trio.Event)
+    """Set, and replaced, whenever the peer opens a stream to this node."""
     refusal: str | None = None
     """The peer's last reason for refusing this node, so that retries do not log it again."""
     scopes: set[trio.CancelScope] = field(default_factory=set)
@@ -174,8 +178,10 @@ class _Peer:
         first_opened_at = {stream.process: stream.opened_at for stream in reversed(self.all_accepted)}
         own_opened_at = first_opened_at.get(process, math.inf)
         # The last messages of a crashed process may arrive just after the first messages of its successor.
-        latest = current_time() - CHECK_S
-        if not self.runs_twice and any(own_opened_at < at < latest for at in first_opened_at.values()):
+        grace_began_at = current_time() - CHECK_S
+        if not self.runs_twice and any(
+            own_opened_at < opened_at < grace_began_at for opened_at in first_opened_at.values()
+        ):
             self.runs_twice = True
             log.warning(_RUNS_TWICE_EVENT, member=self.name or f"{self.node_id:x}")
 
@@ -220,25 +226,27 @@ class PeerLinks:
         self.is_caller_left_out: Callable[[int, peer_pb2.Expectation | None], bool] = _is_never_left_out
         """Called when a member of another cluster opens a stream, with that member's cluster id and
         expectation."""
-        self._process = token_hex(8)
+        self._process_id = token_hex(8)
+        """Lets the peers notice when two processes run as this member."""
         self.arrivals = 0
         """The number of times that a peer has connected."""
         self._identity = identity
-        self._last_refused: str | None = None
+        self._last_refusal_text: str | None = None
         self._dial = dial
         self._peers = {
             node_id: _Peer(node_id, address, (names or {}).get(node_id, ""))
             for node_id, address in sorted(addresses.items())
         }
         self._receive = receive
-        self._broken = broken
-        self._restored = restored
+        self._on_stream_broken = broken
+        self._on_stream_restored = restored
         self._admit = admit
-        self._ahead = ahead
-        self._configured = configured
+        self._on_peer_ahead = ahead
+        self._configured_addresses = configured
         self._members_index = 0
+        """The index of the membership entry that `_peers` comes from."""
         self._format_level = COMMANDS_FORMAT
-        self._removed: frozenset[int] = frozenset()
+        self._removed_ids: frozenset[int] = frozenset()
         self._nursery: trio.Nursery | None = None
         self.is_removed = trio.Event()
         """Set when a peer reports that this node was removed from the cluster."""
@@ -248,32 +256,35 @@ class PeerLinks:
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
         """Send or drop each message; never waits."""
-        small: dict[tuple[int, bool, bool], list[Message]] = {}
-        entries, encoded = None, b""
+        batches: dict[tuple[int, bool, bool], list[Message]] = {}
+        last_encoded_message: Message | None = None
+        encoded = b""
         for to, message in envelopes:
             is_bulk, is_reply = isinstance(message, BULK), isinstance(message, REPLIES)
             if is_bulk and not is_reply:
-                if message != entries:  # most followers get the same message
-                    entries, encoded = message, encode([message])
+                if message != last_encoded_message:  # most followers get the same message
+                    last_encoded_message, encoded = message, encode([message])
                 self._offer(to, is_bulk, is_reply, encoded, 1)
             else:
-                small.setdefault((to, is_bulk, is_reply), []).append(message)
-        for (to, is_bulk, is_reply), messages in small.items():
+                batches.setdefault((to, is_bulk, is_reply), []).append(message)
+        for (to, is_bulk, is_reply), messages in batches.items():
             self._offer(to, is_bulk, is_reply, encode(messages), len(messages))
 
     def send_health_report(self, to: int, report: peer_pb2.HealthReport, *, is_to_leader: bool) -> None:
         """Send or drop a health report, on the stream that heartbeats or their replies take."""
         self._offer(to, False, is_to_leader, peer_pb2.Batch(vitals=report).SerializeToString(), 0)
 
-    def _offer(self, to: int, is_bulk: bool, is_reply: bool, encoded: bytes, count: int) -> None:
+    def _offer(self, to: int, is_bulk: bool, is_reply: bool, encoded: bytes, message_count: int) -> None:
         peer = self._peers.get(to)
         if peer is None or peer.is_too_old:
             return  # a new or removed member, or a refused one
         plane = Plane.DATA if is_bulk else Plane.CONTROL
-        is_accepted = is_reply and plane not in peer.reversed_planes
-        first, second = (peer.accepted, peer.dialled) if is_accepted else (peer.dialled, peer.accepted)
+        prefers_accepted = is_reply and plane not in peer.reversed_planes
+        preferred, fallback = (
+            (peer.accepted, peer.dialled) if prefers_accepted else (peer.dialled, peer.accepted)
+        )
         # A peer that has moved can dial this node before its new address is known.
-        stream = first.get(plane) or second.get(plane)
+        stream = preferred.get(plane) or fallback.get(plane)
         try:
             is_sent = stream is not None and stream.offer(encoded)
         except StreamEnded, Status:  # the stream's own task will notice too
@@ -281,8 +292,8 @@ class PeerLinks:
         if is_sent:
             peer.traffic.sent_bytes += len(encoded)
         else:
-            peer.traffic.failures += count
-            self.counters["peer_messages_dropped"] += count
+            peer.traffic.failures += message_count
+            self.counters["peer_messages_dropped"] += message_count
 
     @property
     def peers(self) -> list[int]:
@@ -339,12 +350,12 @@ class PeerLinks:
     def quorum_round_trip_s(self, leader: int | None, voters: Sequence[int]) -> float:
         """Return the network's share of a ReadIndex round on this node: the round trip to the leader or, on
         the leader, to a majority. It is 0 while unknown."""
-        known = self.round_trips_s()
+        round_trips_s = self.round_trips_s()
         if leader != self._identity.node_id:
-            return known.get(leader or 0, 0.0)
-        return max(
-            sorted([known[voter] for voter in voters if voter in known])[: len(voters) // 2], default=0.0
-        )
+            return round_trips_s.get(leader or 0, 0.0)
+        fastest_first = sorted([round_trips_s[voter] for voter in voters if voter in round_trips_s])
+        followers_in_majority = len(voters) // 2
+        return max(fastest_first[:followers_in_majority], default=0.0)
 
     def priorities(self) -> dict[int, int]:
         """Return each peer's last announced leader priority."""
@@ -366,18 +377,20 @@ class PeerLinks:
         are refused with a notice of their removal. `payload_format` is the cluster's format level."""
         self._format_level = payload_format or COMMANDS_FORMAT
         self._members_index = members_index
-        self._removed = frozenset(removed)
-        former: dict[int, str] = {}
+        self._removed_ids = frozenset(removed)
+        former_addresses: dict[int, str] = {}
         for node_id, peer in list(self._peers.items()):
             if addresses.get(node_id) != peer.address:
-                former[node_id] = peer.reached_address or peer.former_address
+                former_addresses[node_id] = peer.reached_address or peer.former_address
                 del self._peers[node_id]
                 for scope in list(peer.scopes):
                     scope.cancel()
         for node_id, address in sorted(addresses.items()):
             if node_id not in self._peers:
-                self._peers[node_id] = _Peer(node_id, address, former_address=former.get(node_id, ""))
-                self._start(self._peers[node_id])
+                self._peers[node_id] = _Peer(
+                    node_id, address, former_address=former_addresses.get(node_id, "")
+                )
+                self._start_dialling(self._peers[node_id])
             self._peers[node_id].name = names[node_id]
 
     @property
@@ -393,30 +406,34 @@ class PeerLinks:
         try:
             async with trio.open_nursery() as self._nursery:
                 for peer in self._peers.values():
-                    self._start(peer)
+                    self._start_dialling(peer)
                 await trio.sleep_forever()
         finally:
             self._nursery = None
 
-    def _start(self, peer: _Peer) -> None:
+    def _start_dialling(self, peer: _Peer) -> None:
         if self._nursery is not None:
             for plane in Plane:
-                self._nursery.start_soon(self._keep_dialled, peer, plane)
+                self._nursery.start_soon(self._dial_while_known, peer, plane)
 
-    async def _keep_dialled(self, peer: _Peer, plane: Plane) -> None:
+    async def _dial_while_known(self, peer: _Peer, plane: Plane) -> None:
         with peer.while_known():
             await supervise(partial(self._keep_dialling, peer, plane))
 
     async def _keep_dialling(self, peer: _Peer, plane: Plane) -> None:
         delay_s = POLL_S
         # If all members have moved at once, only the configuration has their addresses.
-        known = (peer.address, peer.former_address, self._configured.get(peer.name, ""))
-        for address in cycle(dict.fromkeys(filter(None, known))):
+        addresses = (peer.address, peer.former_address, self._configured_addresses.get(peer.name, ""))
+        for address in cycle(dict.fromkeys(filter(None, addresses))):
             stream: MessageStream | None = None
             try:
                 async with self._dial(address, options=PEER_OPTIONS, isolated=True) as channel:
-                    metadata = self._metadata(peer) | {_EXPECTED_KEY: self._expected_at(address, peer)}
-                    async with channel.stream(_PEER[plane.value], raw=True, metadata=metadata) as stream:
+                    metadata = self._metadata(peer) | {
+                        _EXPECTED_KEY: self._encoded_expectation(address, peer)
+                    }
+                    async with channel.stream(
+                        _PEER_METHODS[plane.value], raw=True, metadata=metadata
+                    ) as stream:
                         peer.dialled[plane] = stream
                         peer.reached_address = address
                         if plane is Plane.DATA:
@@ -425,8 +442,8 @@ class PeerLinks:
                         else:
                             peer.control_channel = channel
                         await self._receive_replies(peer, stream, channel if plane is Plane.CONTROL else None)
-            except (Status, StreamEnded) as ended:
-                self._note_refusal(peer, ended)
+            except (Status, StreamEnded) as error:
+                self._note_refusal(peer, error)
             finally:
                 peer.dialled.pop(plane, None)
                 if plane is Plane.DATA:
@@ -439,20 +456,24 @@ class PeerLinks:
             with trio.move_on_after(delay_s):
                 await peer.appeared.wait()  # the peer has dialed this node, so redial at once
 
-    async def _receive_replies(self, peer: _Peer, stream: MessageStream, measured: Channel | None) -> None:
-        """Deliver a dialed stream's messages, and measure round trips on the channel `measured`. Raises
+    async def _receive_replies(
+        self, peer: _Peer, stream: MessageStream, ping_channel: Channel | None
+    ) -> None:
+        """Deliver a dialed stream's messages, and measure round trips on the channel `ping_channel`. Raises
         Status or StreamEnded."""
-        ended: Exception = StreamEnded()
+        failure: Exception = StreamEnded()
         async with trio.open_nursery() as nursery:
-            if measured is not None:
-                keep = partial(setattr, peer, "round_trip_s")
-                nursery.start_soon(measure_round_trips, measured.ping, keep, peer.traffic.round_trips.observe)
+            if ping_channel is not None:
+                store_round_trip = partial(setattr, peer, "round_trip_s")
+                nursery.start_soon(
+                    measure_round_trips, ping_channel.ping, store_round_trip, peer.traffic.round_trips.observe
+                )
             try:
                 await stream.pass_all(partial(self._deliver_replies, peer))
             except (Status, StreamEnded) as error:
-                ended = error
+                failure = error
             nursery.cancel_scope.cancel()
-        raise ended
+        raise failure
 
     def _note_data_stream(self, peer: _Peer) -> None:
         """Report when entries start to travel on another stream, which may be one that the peer has
@@ -461,18 +482,18 @@ class PeerLinks:
         if stream is not peer.data_stream:
             peer.data_stream = stream
             if stream is not None:
-                self._restored(peer.node_id)
+                self._on_stream_restored(peer.node_id)
 
-    def _note_refusal(self, peer: _Peer, ended: Status | StreamEnded) -> None:
-        if isinstance(ended, Status) and (ended.code == errors.FAILED_PRECONDITION or is_refusal(ended)):
+    def _note_refusal(self, peer: _Peer, error: Status | StreamEnded) -> None:
+        if isinstance(error, Status) and (error.code == errors.FAILED_PRECONDITION or is_refusal(error)):
             self.counters["peer_refusals_received"] += 1
-            self.is_left_out |= ended.reason is Reason.MEMBER_LEFT_OUT
-            if self.is_left_out or ended.reason is Reason.MEMBER_REMOVED:
+            self.is_left_out |= error.reason is Reason.MEMBER_LEFT_OUT
+            if self.is_left_out or error.reason is Reason.MEMBER_REMOVED:
                 self.is_removed.set()
-            if ended.text != peer.refusal:
-                peer.refusal = ended.text
+            if error.text != peer.refusal:
+                peer.refusal = error.text
                 log.warning(
-                    "a peer refuses this node", peer=f"{peer.node_id:x}", name=peer.name, reason=ended.text
+                    "a peer refuses this node", peer=f"{peer.node_id:x}", name=peer.name, reason=error.text
                 )
 
     def _metadata(self, peer: _Peer) -> dict[str, str]:
@@ -484,20 +505,20 @@ class PeerLinks:
             _MEMBERS_KEY: str(self._members_index),
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
             _PRIORITY_KEY: str(self._identity.priority),
-            _PROCESS_KEY: self._process,
+            _PROCESS_KEY: self._process_id,
             _ADDRESS_KEY: self._identity.address,
         }
 
-    def _expected_at(self, address: str, peer: _Peer) -> str:
-        expected = self.expectation_of(peer.node_id)
+    def _encoded_expectation(self, address: str, peer: _Peer) -> str:
+        expectation = self.expectation_of(peer.node_id)
         has_other_address = bool(peer.announced_address or peer.former_address)
-        expected.may_be_elsewhere = has_other_address and address != peer.announced_address
-        return b64encode(expected.SerializeToString()).decode()
+        expectation.may_be_elsewhere = has_other_address and address != peer.announced_address
+        return b64encode(expectation.SerializeToString()).decode()
 
     async def accept(self, plane: Plane, call: Call) -> None:
         """Serve a stream that a peer has dialed, until it ends. Raises Status for a non-member."""
         peer = self._check_sender(call, is_stream=True)
-        stream = _Accepted(plane, call, call.metadata.get(_PROCESS_KEY, ""), current_time())
+        stream = _AcceptedStream(plane, call, call.metadata.get(_PROCESS_KEY, ""), current_time())
         peer.announced_address = call.metadata.get(_ADDRESS_KEY, "")
         peer.all_accepted.append(stream)
         peer.accepted[plane] = call
@@ -520,19 +541,19 @@ class PeerLinks:
         finally:
             self._forget_accepted(peer, stream)
 
-    def _forget_accepted(self, peer: _Peer, ended: _Accepted) -> None:
-        peer.all_accepted.remove(ended)
+    def _forget_accepted(self, peer: _Peer, ended_stream: _AcceptedStream) -> None:
+        peer.all_accepted.remove(ended_stream)
         peer.runs_twice &= len({stream.process for stream in peer.all_accepted}) > 1
-        if peer.accepted.get(ended.plane) is not ended.call:
+        if peer.accepted.get(ended_stream.plane) is not ended_stream.call:
             return
-        del peer.accepted[ended.plane]
+        del peer.accepted[ended_stream.plane]
         for stream in peer.all_accepted:
-            if stream.plane is ended.plane:
-                peer.accepted[ended.plane] = stream.call
+            if stream.plane is ended_stream.plane:
+                peer.accepted[ended_stream.plane] = stream.call
         self._note_data_stream(peer)
-        if ended.plane is Plane.CONTROL:
+        if ended_stream.plane is Plane.CONTROL:
             log.info("peer down", peer=f"{peer.node_id:x}", name=peer.name)
-            self._broken(peer.node_id)
+            self._on_stream_broken(peer.node_id)
 
     def _check_sender(self, call: Call, *, is_stream: bool = False) -> _Peer:
         """Return the calling peer. Raises Status unless it is a member of this cluster and addresses this
@@ -550,7 +571,7 @@ class PeerLinks:
                 f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions are incompatible"
             )
         # After --force-new-cluster, a sender that was left out still has the former cluster id.
-        if fields["sender"] in self._removed:
+        if fields["sender"] in self._removed_ids:
             if fields["cluster"] != self._identity.cluster_id:
                 raise self._refuse(_left_out_text(fields["sender"]), Reason.MEMBER_LEFT_OUT)
             raise self._refuse(removed_text(fields["sender"]), Reason.MEMBER_REMOVED)
@@ -572,7 +593,7 @@ class PeerLinks:
             raise self._refuse(too_old_text(peer.name or f"{peer.node_id:x}"))
         peer.note_alive(metadata.get(_PROCESS_KEY, ""))
         if members_index.isdecimal() and int(members_index) > max(self._members_index, BOOTSTRAP_INDEX):
-            self._ahead(int(members_index))
+            self._on_peer_ahead(int(members_index))
         return peer
 
     def _peer_for(self, sender: int, members_index: str) -> _Peer:
@@ -588,8 +609,8 @@ class PeerLinks:
 
     def _refuse(self, text: str, reason: Reason | None = None) -> Status:
         self.counters["peer_streams_refused"] += 1
-        if text != self._last_refused:  # a refused node keeps redialing
-            self._last_refused = text
+        if text != self._last_refusal_text:  # a refused node keeps redialing
+            self._last_refusal_text = text
             log.warning("peer stream refused", reason=text)
         return Status(errors.FAILED_PRECONDITION, text, Outcome.NOT_DONE, reason=reason)
 
@@ -599,7 +620,7 @@ class PeerLinks:
         peer.refusal = None
         self._deliver(peer, batches, is_dialled=True)
 
-    def _deliver_requests(self, peer: _Peer, stream: _Accepted, batches: Sequence[bytes]) -> None:
+    def _deliver_requests(self, peer: _Peer, stream: _AcceptedStream, batches: Sequence[bytes]) -> None:
         """Deliver messages from a stream that a peer has dialed, and make their replies return on it."""
         if len(peer.all_accepted) > len(peer.accepted):
             peer.accepted[stream.plane] = stream.call
@@ -684,8 +705,8 @@ class PeerLinks:
         peer = self._peers.get(member)
         if peer is None or not peer.address:
             return table_pb2.NO_CONNECTION
-        dialled = self._dial(peer.reached_address or peer.address, options=PEER_OPTIONS, isolated=True)
-        return await probe_path(dialled, timeout_s, partial(_echo, self._metadata(peer)))
+        connecting = self._dial(peer.reached_address or peer.address, options=PEER_OPTIONS, isolated=True)
+        return await probe_path(connecting, timeout_s, partial(_echo, self._metadata(peer)))
 
     async def broken_paths(self) -> list[table_pb2.BrokenPath]:
         """Probe the paths to all peers, and return those that do not work."""
@@ -701,7 +722,7 @@ class PeerLinks:
         timeout = None if math.isinf(deadline) else max(0.0, deadline - current_time())
         channel = peer.control_channel if plane is Plane.CONTROL else None
         return await (channel or peer.channel).unary(
-            _PEER[method], request, timeout=timeout, metadata=self._metadata(peer)
+            _PEER_METHODS[method], request, timeout=timeout, metadata=self._metadata(peer)
         )
 
     def snapshot(
@@ -711,8 +732,8 @@ class PeerLinks:
         peer = self._peers.get(sender)
         if peer is None or not (address := peer.reached_address or peer.address or peer.announced_address):
             raise Status(errors.UNAVAILABLE, f"the address of node {sender:x} is not known here")
-        dialled = self._dial(address, options=PEER_OPTIONS, isolated=True)
-        return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(peer))
+        connecting = self._dial(address, options=PEER_OPTIONS, isolated=True)
+        return stream_alone(connecting, _PEER_METHODS["Snapshot"], request, self._metadata(peer))
 
     def check_member(self, call: Call) -> None:
         """Raise Status unless a member makes the call."""
@@ -730,7 +751,7 @@ def _expectation_in(metadata: Mapping[str, str]) -> peer_pb2.Expectation | None:
 
 
 async def _echo(metadata: Mapping[str, str], channel: Channel, padding: bytes) -> object:
-    return await channel.unary(_PEER["Echo"], peer_pb2.Padding(padding=padding), metadata=metadata)
+    return await channel.unary(_PEER_METHODS["Echo"], peer_pb2.Padding(padding=padding), metadata=metadata)
 
 
 def removed_text(node_id: int, name: str = "") -> str:

@@ -123,13 +123,13 @@ class NodeBackend(Backend):
         def on_first_attempt(count: bytes | Exception) -> None:
             # A member that is behind uses its own state, or the leases would expire while it catches up.
             if isinstance(count, Status) and count.code == UNAVAILABLE:
-                check(deadline, on_local_check, False)
+                check(deadline, on_local_check, linearizable=False)
             else:
                 on_counted(count)
 
         def on_local_check(count: bytes | Exception) -> None:
             if isinstance(count, Status):  # this member may have missed a grant
-                check(deadline, on_counted, True)
+                check(deadline, on_counted, linearizable=True)
             else:
                 on_counted(count)
 
@@ -141,7 +141,7 @@ class NodeBackend(Backend):
             except Exception as error:
                 call.fail(error)
 
-        check(min(deadline, current_time() + CHECK_S), on_first_attempt, True)
+        check(min(deadline, current_time() + CHECK_S), on_first_attempt, linearizable=True)
 
     def _forward(self, leases: list[int], call: Call, deadline: float, done: OnRenewed) -> None:
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
@@ -194,20 +194,20 @@ class NodeBackend(Backend):
         reply = await self._unary.read(read, call.deadline)
         if len(reply) > SORTED_LEASES_BYTES:
             return reply
-        listed = parse(rpc_pb2.LeaseLeasesResponse, reply)
+        response = parse(rpc_pb2.LeaseLeasesResponse, reply)
         with suppress(Status):  # the list is still correct without the leader's countdown
-            ids = await self._by_expiry([lease.ID for lease in listed.leases], call)
-            del listed.leases[:]
-            add_leases(listed, ids)
-        return listed.SerializeToString()
+            ids = await self._sorted_by_expiry([lease.ID for lease in response.leases], call)
+            del response.leases[:]
+            add_leases(response, ids)
+        return response.SerializeToString()
 
-    async def _by_expiry(self, ids: list[int], call: Call) -> list[int]:
+    async def _sorted_by_expiry(self, ids: list[int], call: Call) -> list[int]:
         """Sort leases by their remaining whole seconds; ties keep their order. Raises Status."""
         deadline = min(self._writes.deadline(call.deadline), current_time() + ATTEMPT_S)
         left_s: dict[int, int] = {}
         for first in range(0, len(ids), COMMANDS_AT_ONCE):
-            some = ids[first : first + COMMANDS_AT_ONCE]
-            left_s.update(zip(some, await self._ttl_queries.ask(some, call, deadline), strict=True))
+            batch = ids[first : first + COMMANDS_AT_ONCE]
+            left_s.update(zip(batch, await self._ttl_queries.ask(batch, call, deadline), strict=True))
         return sorted(ids, key=lambda lease_id: left_s[lease_id])
 
 

@@ -112,7 +112,8 @@ def check_batch(
     This is where a `Batch`, the form on the wire, becomes a `Group`, the form in the log. A plain put is
     split into its key and value here, once, so that nothing later has to parse it.
     """
-    session, refused = batch.session, []
+    session = batch.session
+    refused = []
     sequences, kinds, keys, requests = [], [], [], []
     for sequence, kind, request in zip(batch.sequences, batch.kinds, batch.requests, strict=True):
         try:

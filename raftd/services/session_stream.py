@@ -130,13 +130,13 @@ class SessionStream(SessionFrontend):
         self._is_send_scheduled = False
         """True if the node will call `_on_turn_ended` when its current turn has delivered its results."""
         self._epoch = 0
-        self._pending_commands = 0
+        self._pending_submissions = 0
         self._has_redirected = False
         """True once the client has been sent to the leader. No further command is accepted, because the
         client would not wait for its result."""
-        self._reads: set[Read[Any]] = set()
-        self._pending_reads = 0
-        """The number of requests in `_reads`, where one `Read` may answer many gets."""
+        self._running_reads: set[Read[Any]] = set()
+        self._pending_read_requests = 0
+        """The number of requests in `_running_reads`, where one `Read` may answer many gets."""
         self._are_reads_paused = False
         """True while reads are paused because the client has not consumed earlier replies (backpressure)."""
 
@@ -149,7 +149,7 @@ class SessionStream(SessionFrontend):
                 await self._receive()
                 nursery.cancel_scope.cancel()
         finally:
-            for read in self._reads:
+            for read in self._running_reads:
                 read.is_abandoned = True
             self._epoch += 1
             self._replies.drop()
@@ -160,7 +160,7 @@ class SessionStream(SessionFrontend):
     # Requests.
 
     def _read_capacity(self) -> int:
-        return READS_PER_STREAM_MAX - self._pending_reads
+        return READS_PER_STREAM_MAX - self._pending_read_requests
 
     def _start_commands(self, batch: Batch) -> None:
         """Validate a batch and submit it.
@@ -230,7 +230,7 @@ class SessionStream(SessionFrontend):
         if not group.kinds:
             return
         for part, size_bytes in in_entries(group):
-            self._pending_commands += 1
+            self._pending_submissions += 1
             self._node.submit(Submission(part, size_bytes, self._callback_for(part), self._user_of(group)))
 
     def _callback_for(self, group: Group) -> _OnAnswer:
@@ -252,9 +252,9 @@ class SessionStream(SessionFrontend):
     def _start_reads(self, reads: Sequence[ReadRequest]) -> None:
         gets, others = plain_gets(reads)
         if self._needs_replay(gets, others) or any(is_slow_to_check(read.request) for read in others):
-            self._slow_step = partial(self._check_and_read, gets, others)
+            self._slow_step = partial(self._check_and_submit_reads, gets, others)
         else:
-            self._read(gets, others, self._decode_reads(others, self._service.writes.limits))
+            self._submit_reads(gets, others, self._decode_reads(others, self._service.writes.limits))
 
     def _needs_replay(self, gets: Mapping[ReadGroup, Sequence[Get]], others: Sequence[ReadRequest]) -> bool:
         """True if one of the reads might show an older state than this node had before its restart."""
@@ -262,19 +262,19 @@ class SessionStream(SessionFrontend):
             bool(others) or any(serializable for serializable, _, _ in gets)
         )
 
-    async def _check_and_read(
+    async def _check_and_submit_reads(
         self, gets: Mapping[ReadGroup, Sequence[Get]], others: Sequence[ReadRequest]
     ) -> None:
         await until_replayed(self._node, current_time() + ATTEMPT_S)
         limits = self._service.writes.limits
-        self._read(gets, others, await trio.to_thread.run_sync(self._decode_reads, others, limits))
+        self._submit_reads(gets, others, await trio.to_thread.run_sync(self._decode_reads, others, limits))
 
     def _decode_reads(
         self, requests: Sequence[ReadRequest], limits: Limits
     ) -> list[Read[Serialized] | Status]:
         """Return the `Read` or the error for each request. Thread-safe."""
         machine, refuses_large = self._service.state_machine, self._wants_small_replies
-        checked: list[Read[Serialized] | Status] = []
+        decoded: list[Read[Serialized] | Status] = []
         for request in requests:
             try:
                 if request.txn:
@@ -285,19 +285,21 @@ class SessionStream(SessionFrontend):
                     range_request = parse(rpc_pb2.RangeRequest, request.request)
                     read = range_read(machine, range_request, self._user, refuses_large=refuses_large)
                     read.origin = client_of(self._stream).name, "Range", range_request
-                checked.append(read)
+                decoded.append(read)
             except Status as refused:
-                checked.append(refused)
-        return checked
+                decoded.append(refused)
+        return decoded
 
-    def _read(
+    def _submit_reads(
         self,
         gets: Mapping[ReadGroup, Sequence[Get]],
         others: Sequence[ReadRequest],
-        checked: Sequence[Read[Serialized] | Status],
+        decoded: Sequence[Read[Serialized] | Status],
     ) -> None:
+        """Submit a message's reads: its plain gets, and the `others`, for each of which `decoded` has the
+        `Read` or the error."""
         reads: list[Read[Any]] = list(self._batch_gets(gets))
-        for (read_id, _, _, min_revision, remaining_ms, client), read in zip(others, checked, strict=True):
+        for (read_id, _, _, min_revision, remaining_ms, client), read in zip(others, decoded, strict=True):
             if isinstance(read, Status):
                 self._replies.add_read_results([ReadResult(read_id, *failure_fields(read))])
                 self._send_after_turn()
@@ -306,10 +308,10 @@ class SessionStream(SessionFrontend):
             read.min_revision = min_revision
             read.has_capacity = self._has_capacity_for_reads
             read.client = self, client
-            read.done = partial(self._on_read, read_id, read)
+            read.done = partial(self._on_single_read, read_id, read)
             reads.append(read)
-        self._reads.update(reads)
-        self._pending_reads += sum([read.count for read in reads])
+        self._running_reads.update(reads)
+        self._pending_read_requests += sum([read.count for read in reads])
         self._node.read(*reads)
 
     def _batch_gets(self, gets: Mapping[ReadGroup, Sequence[Get]]) -> Iterator[Read[Replies]]:
@@ -349,10 +351,11 @@ class SessionStream(SessionFrontend):
         """
         if epoch != self._epoch:
             return
-        self._pending_commands -= 1
+        self._pending_submissions -= 1
         if isinstance(answer, Written):
-            fields = self._node_fields()
-            self._replies.add_written(answer if fields is None else Written(*answer[:3], fields.serialized))
+            if (fields := self._node_fields()) is not None:
+                answer = Written(answer.session, answer.sequences, answer.first_revision, fields.serialized)
+            self._replies.add_written(answer)
             self._send_after_turn()
         elif isinstance(answer, Refusal):
             self._on_refusal(group, answer)
@@ -378,7 +381,7 @@ class SessionStream(SessionFrontend):
         """Return results as the client gets them: with this node's header fields in each successful one."""
         if _COMPACT in group.kinds:
             results = [
-                self._accept_if_preempted(group, number, result) for number, result in enumerate(results)
+                self._accept_if_preempted(group, position, result) for position, result in enumerate(results)
             ]
         if not group.session:
             prefix = self._registered_prefix(group)
@@ -393,14 +396,16 @@ class SessionStream(SessionFrontend):
             ]
         return named(Result, results)
 
-    def _accept_if_preempted(self, group: Group, number: int, result: ResultFields) -> ResultFields:
+    def _accept_if_preempted(self, group: Group, position: int, result: ResultFields) -> ResultFields:
         """Turn a compaction's error into success, if the cluster has already compacted that far to free
         space."""
         session, sequence, _, _, _, _ = result
         compactor = self._service.compactor
-        if compactor is None or group.kinds[number] != _COMPACT or not COMPACTED.matches(Result(*result)):
+        if compactor is None or group.kinds[position] != _COMPACT or not COMPACTED.matches(Result(*result)):
             return result
-        if not compactor.has_preempted(rpc_pb2.CompactionRequest.FromString(group.requests[number]).revision):
+        if not compactor.has_preempted(
+            rpc_pb2.CompactionRequest.FromString(group.requests[position]).revision
+        ):
             return result
         return session, sequence, OK, "", header_only(self._node.revision), int(Outcome.DEFINITE)
 
@@ -409,7 +414,7 @@ class SessionStream(SessionFrontend):
         self._send_after_turn()
 
     @ends_its_call
-    def _on_read(self, read_id: int, read: Read[Any], answer: Serialized | Exception) -> None:
+    def _on_single_read(self, read_id: int, read: Read[Any], answer: Serialized | Exception) -> None:
         if isinstance(answer, Exception):
             self._on_reads((read_id,), read, answer)
         else:  # add the header before joining the chunks, which saves a second copy
@@ -433,8 +438,8 @@ class SessionStream(SessionFrontend):
         self._finish_read(read, results)
 
     def _finish_read(self, read: Read[Any], results: Sequence[ReadResult]) -> None:
-        self._reads.remove(read)
-        self._pending_reads -= read.count
+        self._running_reads.remove(read)
+        self._pending_read_requests -= read.count
         self._replies.add_read_results(results)
         self._send_after_turn()
 
@@ -446,7 +451,8 @@ class SessionStream(SessionFrontend):
         results. A large reply is not stored, so this node still sends the results of the commands that it has
         accepted.
         """
-        leader, self._has_redirected = self._node.soft_state.leader, True
+        self._has_redirected = True
+        leader = self._node.soft_state.leader
         self._replies.set_not_leader(
             session_pb2.NotLeader(
                 leader=leader or 0,
@@ -458,7 +464,7 @@ class SessionStream(SessionFrontend):
         self._send_after_turn()
 
     def _has_pending_commands(self) -> bool:
-        return self._pending_commands > 0
+        return self._pending_submissions > 0
 
     def _send_after_turn(self) -> None:
         """Send all results of the node's current turn in one message, at the end of the turn."""
@@ -488,13 +494,13 @@ class SessionStream(SessionFrontend):
     async def _watch_leadership(self) -> None:
         while True:
             changed = self._node.soft_state_changed
-            if self._pending_commands and not self._node.is_leader:
+            if self._pending_submissions and not self._node.is_leader:
                 self._redirect_to_leader()
-                with trio.CancelScope() as waiting, self._node.quorum.cancelling(waiting):
+                with trio.CancelScope() as quorum_wait, self._node.quorum.cancelling(quorum_wait):
                     await changed.wait()
-                if waiting.cancelled_caught:  # without a quorum, this node will not learn their results
+                if quorum_wait.cancelled_caught:  # without a quorum, this node will not learn their results
                     self._epoch += 1
-                    self._pending_commands = 0
+                    self._pending_submissions = 0
                     self._redirect_to_leader()
             await changed.wait()
 
@@ -506,7 +512,7 @@ class RelayedStream(SessionStream):
     def __init__(self, service: SessionStreams, stream: ServedStream, link: LeaderLink) -> None:
         super().__init__(service, stream)
         self._link = link
-        self._relayed = RelayedCommands(
+        self._relayed_commands = RelayedCommands(
             stream, link.pipeline, self._on_results, self._deadline, user=stream.user
         )
 
@@ -520,18 +526,18 @@ class RelayedStream(SessionStream):
         while True:
             state = self._node.soft_state
             await self._node.wait_change()
-            if self._relayed.in_flight and self._node.soft_state != state:
+            if self._relayed_commands.in_flight and self._node.soft_state != state:
                 self._redirect_to_leader()
 
     def _has_pending_commands(self) -> bool:
-        return self._relayed.commands > 0
+        return self._relayed_commands.commands > 0
 
     def _is_full(self) -> bool:
         return super()._is_full() or self._link.pipeline.size >= RELAYED_BYTES_MAX
 
     def _start_commands(self, batch: Batch) -> None:
         if self._node.has_leader and not self._has_redirected:
-            self._relayed.start(batch)
+            self._relayed_commands.start(batch)
         else:
             self._redirect_to_leader()
 
@@ -539,7 +545,9 @@ class RelayedStream(SessionStream):
         """Pass results on with this node's header fields."""
         fields = self._service.headers.fields
         if isinstance(results, Written):
-            self._replies.add_written(Written(*results[:3], fields.serialized))
+            self._replies.add_written(
+                Written(results.session, results.sequences, results.first_revision, fields.serialized)
+            )
             self._send_after_turn()
         else:
             self._reply(
@@ -559,24 +567,24 @@ class MemberStream(SessionStream):
     def __init__(self, service: SessionStreams, stream: ServedStream) -> None:
         super().__init__(service, stream)
         self._users: dict[int, str] = {}
-        """The users of the current message's batches, by `_sender`."""
-        self._member = int(stream.metadata.get("raftd-sender", "0"))
+        """The users of the current message's batches, by `_batch_key`."""
+        self._member_id = int(stream.metadata.get("raftd-sender", "0"))
         """The id of the sending member; 0 for this node itself."""
-        if self._member:
+        if self._member_id:
             self._replies.complete = self._add_commit_position
         self._has_own_sessions = OWN_SESSIONS in stream.metadata
         self._remaining_ms: dict[int, Sequence[int]] = {}
         """The timeouts in the current message's batches that change users or roles, by session."""
         self._held_answers: list[tuple[Callable[[], None], float]] = []
         """Answers to changes of users, and their deadlines. The member's pipeline bounds their number."""
-        self._answer_held = Waiters()
+        self._release_waiter = Waiters()
 
     def _start_tasks(self, nursery: trio.Nursery) -> None:
         super()._start_tasks(nursery)
         nursery.start_soon(self._release_answers, nursery)
 
     def _submit(self, group: Group) -> None:
-        self._node.expedite(self._member)
+        self._node.expedite(self._member_id)
         super()._submit(group)
 
     def _check(self, batch: Batch, limits: Limits) -> tuple[Group, Sequence[Result]]:
@@ -594,13 +602,13 @@ class MemberStream(SessionStream):
             done(answer)
         else:
             self._held_answers.append((partial(done, answer), deadline))
-            self._answer_held.unpark()
+            self._release_waiter.unpark()
 
     async def _release_answers(self, nursery: trio.Nursery) -> None:
         while True:
             while self._held_answers:
                 nursery.start_soon(self._answer_when_replicated, *self._held_answers.pop())
-            await self._answer_held.park()
+            await self._release_waiter.park()
 
     async def _answer_when_replicated(self, answer: Callable[[], None], deadline: float) -> None:
         await self._service.writes.await_policy_replicas(deadline)
@@ -615,17 +623,17 @@ class MemberStream(SessionStream):
             received.session: received.remaining_ms for received in batches if _AUTH in received.kinds
         }
         users = zip(batches, request.users, strict=False)
-        self._users = {_sender(batch.session, batch.sequences): user for batch, user in users}
+        self._users = {_batch_key(batch.session, batch.sequences): user for batch, user in users}
         return batches
 
     def _user_of(self, group: Group) -> str:
-        return self._users.get(_sender(group.session, group.sequences), "")
+        return self._users.get(_batch_key(group.session, group.sequences), "")
 
     def _node_fields(self) -> NodeFields | None:
         return None
 
 
-def _sender(session: int, sequences: Sequence[int]) -> int:
+def _batch_key(session: int, sequences: Sequence[int]) -> int:
     """Identify a batch by its session id. A registration has no session yet, and is identified by its negated
     sequence number."""
     return session or -sequences[0]

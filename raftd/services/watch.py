@@ -98,8 +98,13 @@ class WatchStream(WatchFrontend):
         self._hub = service.publisher.hub
         self._outbox = WatchersOutbox(self._wake_writer, self._send_at_once, self.backlog)
         self._is_caught_up: bool | None = None
+        """Whether this node has caught up for the current requests, which arrived together; None before it
+        has tried."""
         self._latest_revision: int | None = None
+        """The store's revision as looked up for those requests; None before the lookup, and 0 if it has
+        failed."""
         self._barrier: Read[bytes] | None = None
+        """The read in flight that reads nothing, and only waits until this node has caught up."""
         self._is_notifying = False
         stream.permissions_changed = self._cancel_forbidden
 
@@ -215,7 +220,8 @@ class WatchStream(WatchFrontend):
             self._nursery.start_soon(self._notify_progress)
 
     def _may_watch(self, keys: KeyRange) -> bool:
-        policy, (start, end) = self._service.node.policy, keys
+        policy = self._service.node.policy
+        start, end = keys
         return not policy.enabled or policy.permits(
             self._stream.user, Access.READ, start, NO_END if end is None else end
         )

@@ -61,7 +61,7 @@ class Member:
         self._cluster = cluster
         self._configuration = configuration
         self._daemon: _Daemon | None = None
-        self._ended: Future[int] | None = None
+        self._exit_status: Future[int] | None = None
 
     def __repr__(self) -> str:
         state = "leader" if self.leads else "running" if self.is_running else "stopped"
@@ -70,7 +70,7 @@ class Member:
     @property
     def is_running(self) -> bool:
         """False after `kill`, until `start`."""
-        return self._ended is not None and not self._ended.done()
+        return self._exit_status is not None and not self._exit_status.done()
 
     @property
     def leads(self) -> bool:
@@ -81,9 +81,9 @@ class Member:
         """Stop the node abruptly: its connections break, and it does not transfer leadership. Its data is
         kept."""
         if self.is_running:
-            self._cluster.thread.call_soon(self._break)
-            assert self._ended is not None
-            self._ended.result()
+            self._cluster.thread.call_soon(self._stop_abruptly)
+            assert self._exit_status is not None
+            self._exit_status.result()
 
     def start(self) -> None:
         """Start the node again after `kill`, and wait until it serves."""
@@ -98,7 +98,9 @@ class Member:
         """
         self._cluster.thread.wait(self._make_daemon)
         assert self._daemon is not None
-        self._ended = self._cluster.thread.start(partial(startup.run, self._configuration, self._daemon))
+        self._exit_status = self._cluster.thread.start(
+            partial(startup.run, self._configuration, self._daemon)
+        )
 
     async def _make_daemon(self) -> None:
         self._daemon = _Daemon()
@@ -111,17 +113,19 @@ class Member:
         """
         assert self._daemon is not None
         serving = self._cluster.thread.start(self._daemon.is_serving.wait)
-        ends = {server._ended: server for server in (self, *others) if server._ended is not None}
-        awaited: list[Future[Any]] = [serving, *ends]
+        members_by_exit = {
+            server._exit_status: server for server in (self, *others) if server._exit_status is not None
+        }
+        futures: list[Future[Any]] = [serving, *members_by_exit]
         deadline = time.monotonic() + START_S
         # Some builds of Python time their waits by the wall clock, which may jump.
-        while not any(future.done() for future in awaited) and (left_s := deadline - time.monotonic()) > 0:
-            wait(awaited, left_s, FIRST_COMPLETED)
+        while not any(future.done() for future in futures) and (left_s := deadline - time.monotonic()) > 0:
+            wait(futures, left_s, FIRST_COMPLETED)
         if not serving.done():
             serving.cancel()
-            for ended, member in ends.items():
-                if ended.done():
-                    if isinstance(error := ended.exception(), Exception):
+            for exit_status, member in members_by_exit.items():
+                if exit_status.done():
+                    if isinstance(error := exit_status.exception(), Exception):
                         raise without_groups(error)
                     raise RuntimeError(f"node {member.name} exited before it was ready")
             raise TimeoutError(f"node {self.name} is still not serving after {START_S:g} s")
@@ -140,7 +144,7 @@ class Member:
     def _node(self) -> Any:
         return None if self._daemon is None or self._daemon.program is None else self._daemon.program.node
 
-    def _break(self) -> None:
+    def _stop_abruptly(self) -> None:
         """Called on the cluster's thread."""
         assert self._daemon is not None
         self._daemon.shutdown_forced = True
@@ -158,12 +162,12 @@ class Member:
         # A lease is counted down only once its grant is applied, which may be after the reply.
         await run_read(self._node.read, Read(read_nothing, internal=True))
         await self._until_leases_settle()
-        held = [] if expire_held else kept_in_this_process()
+        held_leases = [] if expire_held else kept_in_this_process()
         self._node.advance_cluster_time(int(seconds * 1000))
-        self._leases.renew_now(held)  # before any task can see that these leases have run out
+        self._leases.renew_now(held_leases)  # before any task can see that these leases have run out
         await self._until_leases_settle()
         # A new leader would count a long lease from its last recorded renewal.
-        await self._leases.times(held, renew=True, deadline=current_time() + START_S)
+        await self._leases.times(held_leases, renew=True, deadline=current_time() + START_S)
 
     @property
     def _leases(self) -> Leases:
@@ -197,7 +201,7 @@ class Cluster:
         raise_soft_limit()
         self._ports = PortGuard()
         self._clients: list[Client] = []
-        self._id = 0
+        self._cluster_id = 0
         self.thread = TrioThread(embedded_context(), clock=SteadyClock())
         names = [f"n{number}" for number in range(1, size + 1)]
         peers = tuple((name, f"http://127.0.0.1:{self._ports.take_free()}") for name in names)
@@ -221,7 +225,7 @@ class Cluster:
                 member.begin()
             for member in self.members:
                 member.wait_until_serving(self.members)
-            self._id = self.members[0].cluster_id
+            self._cluster_id = self.members[0].cluster_id
         except BaseException:
             self.close()
             raise
@@ -284,14 +288,14 @@ class Cluster:
         """
         if 2 * sum(member.is_running for member in self.members) > len(self.members):
             self.thread.wait(partial(self.leader.advance_clock, seconds, expire_held))
-        skipped_time.skip(self._id, seconds)
+        skipped_time.skip(self._cluster_id, seconds)
 
     def close(self) -> None:
         """Stop all nodes and delete their data, unless `directory` was given. Idempotent."""
         for client in self._clients:
             client.close()
         self._clients.clear()
-        skipped_time.by_cluster.pop(self._id, None)
+        skipped_time.by_cluster.pop(self._cluster_id, None)
         try:
             for member in self.members:
                 member.kill()

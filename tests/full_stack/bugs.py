@@ -68,7 +68,7 @@ BUGS = {
         "raftd.kv", "self._is_leader = True", "self._is_leader = True; return"
     ),
     "leader-answers-for-an-overwritten-entry": Bug(
-        "raftd.node", "pending.get(entry.term)", "pending[max(pending)]"
+        "raftd.node", "entries_by_term.get(entry.term)", "entries_by_term[max(entries_by_term)]"
     ),
     "outcome-is-applied-twice": Bug("raftd.kv", "self._sessions.record_all(session, results)", "pass"),
     "session-forgets-executed-commands": Bug("raftd.kv", "sessions.record(session, result)", "pass"),
@@ -181,7 +181,7 @@ BUGS = {
     ),
     "running-job-is-only-withdrawn": Bug("clientctl", ").succeeded and not job.is_claimed:", ").succeeded:"),
     "two-members-replace-themselves-at-once": Bug(
-        "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
+        "raftd.duties", "if joining_members and old.role is MemberRole.VOTER:", "if False:"
     ),
     "removed-node-keeps-its-data": Bug(
         "raftd.lifecycle", "configuration.rejoin_if_removed and has_others(configuration)", "False"

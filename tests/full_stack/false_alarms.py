@@ -100,7 +100,7 @@ class FalseAlarms(ExitStack):
                     node.raft._become_pre_candidate()
                 node._turn_now()
 
-        self._wrap(Authenticator, "_enter", enter)
+        self._wrap(Authenticator, "_start_call", enter)
 
 
 SUSPICIONS = {

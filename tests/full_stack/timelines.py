@@ -17,7 +17,7 @@ POLICY_CHANGES = ("UserAdd", "UserDelete", "UserChangePassword", "RoleAdd", "Rol
 
 def check_timelines(story: Story) -> None:
     """Check the replies to all unary calls of etcd's API from now on."""
-    enter = Authenticator._enter
+    enter = Authenticator._start_call
 
     def observed(authenticator: Authenticator, rule, request, call: Call, policy) -> None:
         node = authenticator._node
@@ -25,7 +25,7 @@ def check_timelines(story: Story) -> None:
             call.at_end(partial(_check, story, node, call, node.revision, node.policy.revision))
         enter(authenticator, rule, request, call, policy)
 
-    Authenticator._enter = observed
+    Authenticator._start_call = observed
 
 
 def _check(story: Story, node: Node, call: Call, revision_before: int, policy_before: int) -> None:

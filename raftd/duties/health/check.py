@@ -41,21 +41,25 @@ class HealthCheck:
         self._priority = priority
         self._wait_limit_s = round(BASE_WAIT_LIMIT_S + election_timeout_ms / 1000, 3)
         self._waits = Waits(node, links, self._wait_limit_s)
-        self._term = self._arrivals = 0
-        self._heard: dict[int, tuple[HealthReport, float]] = {}
-        self._sent: dict[int, tuple[HealthReport, float]] = {}
+        self._term = 0
+        self._arrivals_at_last_send = 0
+        self._received_reports: dict[int, tuple[HealthReport, float]] = {}
+        """Each member's latest report, and when it arrived."""
+        self._sent_reports: dict[int, tuple[HealthReport, float]] = {}
         self._views: dict[int, LeadersView] = {}
         """On the leader: its judgement of each member."""
         self._health_state = HealthState()
         self._is_sick = False
-        self._reached: dict[int, bool] = {}
-        self._probing: trio.CancelScope | None = None
-        self._news = Waiters()
+        self._probe_results: dict[int, bool] = {}
+        """While this member's work is stalled: whether it reaches each of the other followers."""
+        self._probe_scope: trio.CancelScope | None = None
+        self._news_waiter = Waiters()
         links.on_health_report = self._on_health_report
 
     async def run(self) -> None:
         """Run until cancelled."""
-        self._term, self._probing = 0, None
+        self._term = 0
+        self._probe_scope = None
         async with trio.open_nursery() as tasks:
             while True:
                 sample_at = current_time() + SAMPLE_S
@@ -66,15 +70,15 @@ class HealthCheck:
 
     async def _has_news_before(self, deadline: float) -> bool:
         with trio.move_on_at(deadline):
-            await self._news.park()
+            await self._news_waiter.park()
             return True
         return False
 
     def _on_health_report(self, sender: int, report: HealthReport) -> None:
-        before, _ = self._heard.get(sender, (HealthReport(), 0.0))
-        self._heard[sender] = report, self._waits.now
-        if self._urgent_fields(report) != self._urgent_fields(before):
-            self._news.unpark()
+        previous_report, _ = self._received_reports.get(sender, (HealthReport(), 0.0))
+        self._received_reports[sender] = report, self._waits.now
+        if self._urgent_fields(report) != self._urgent_fields(previous_report):
+            self._news_waiter.unpark()
 
     def _urgent_fields(self, report: HealthReport) -> object:
         """Return the fields of a report whose change needs a reaction at once, rather than at the next
@@ -88,24 +92,29 @@ class HealthCheck:
             self._term = node.term
             waits.on_new_leader(is_to_blame=self._health_state.is_overdue)
         oldest = waits.now - config.ALARM_TTL_S
-        self._heard = {member: (report, at) for member, (report, at) in self._heard.items() if at > oldest}
+        self._received_reports = {
+            member: (report, at) for member, (report, at) in self._received_reports.items() if at > oldest
+        }
         waits.sample(self._leaders_view(), tasks)
         node.health.note(HealthCondition.WRONG_DATA, node.has_wrong_data)
         node.health.note(HealthCondition.FAILING_DUTY, has_broken_task())
-        if waits.stalled and self._probing is None:
-            self._probing = trio.CancelScope()
-            tasks.start_soon(self._probe_others, self._probing)
-        elif not waits.stalled and self._probing is not None:
-            self._probing.cancel()
-            self._probing, self._reached = None, {}
+        if waits.stalled and self._probe_scope is None:
+            self._probe_scope = trio.CancelScope()
+            tasks.start_soon(self._probe_others, self._probe_scope)
+        elif not waits.stalled and self._probe_scope is not None:
+            self._probe_scope.cancel()
+            self._probe_scope = None
+            self._probe_results = {}
 
     def _react(self) -> None:
         node, health = self._node, self._node.health
         self._views = {}
         if node.is_leader:
-            is_stalled, view = self._judge(), self._views.get(node.node_id)
+            is_stalled = self._judge()
+            view = self._views.get(node.node_id)
         else:
-            is_stalled, view = bool(self._waits.stalled), self._leaders_view()
+            is_stalled = bool(self._waits.stalled)
+            view = self._leaders_view()
             if view is not None:
                 health.note_leaders_view(view.healthy, dict(view.ailments), dict(view.ailment_names))
         if is_stalled and not health.is_stalled:
@@ -113,7 +122,7 @@ class HealthCheck:
         health.is_stalled = is_stalled
         self._health_state = decide(self._health_state, self._observe(view), self._waits.now)
         self._act(self._health_state)
-        self._send()
+        self._send_reports()
 
     def _observe(self, view: LeadersView | None) -> Observations:
         node, health, waits = self._node, self._node.health, self._waits
@@ -129,7 +138,7 @@ class HealthCheck:
 
     def _leaders_view(self) -> LeadersView | None:
         state = self._node.soft_state
-        report, _ = self._heard.get(state.leader or 0, (None, 0.0))
+        report, _ = self._received_reports.get(state.leader or 0, (None, 0.0))
         is_current = report is not None and report.term == state.term and report.HasField("view")
         return report.view if report is not None and is_current else None
 
@@ -141,20 +150,23 @@ class HealthCheck:
             ailment=self._node.health.condition,
             ailment_name=self._node.health.condition_name,
             is_stalled=bool(self._waits.stalled),
-            reached=[member for member, is_reached in self._reached.items() if is_reached],
+            reached=[member for member, is_reached in self._probe_results.items() if is_reached],
             view=view,
         )
 
     def _judge(self) -> bool:
         """Apply the rule, as the leader. Return True if no majority has a working path to this node."""
-        node, health, status = self._node, self._node.health, self._node.raft_status()
+        node, health = self._node, self._node.health
+        status = node.raft_status()
         followers = {peer.node_id: peer for peer in status.followers if node.is_in_contact(peer)}
-        reports = {member: heard for member, (heard, _) in self._heard.items() if member in followers}
-        if {self._term, *(heard.term for heard in reports.values())} != {status.term}:
+        reports = {
+            member: report for member, (report, _) in self._received_reports.items() if member in followers
+        }
+        if {self._term, *(report.term for report in reports.values())} != {status.term}:
             # Until every member has sampled in this term, some waits may be the former leader's fault.
             return False
-        for member, heard in reports.items():
-            health.note_report(member, heard.ailment, heard.ailment_name)
+        for member, report in reports.items():
+            health.note_report(member, report.ailment, report.ailment_name)
         judgement = judge(
             reports | {node.node_id: self._own_report()}, node.voters, node.node_id, self._wait_limit_s
         )
@@ -164,7 +176,9 @@ class HealthCheck:
             node.step_down(
                 max(sorted(judgement.successors), key=lambda member: followers[member].match_index)
             )
-        healthy, conditions, names = health.healthy_voters(), health.conditions(), health.condition_names()
+        healthy = health.healthy_voters()
+        conditions = health.conditions()
+        names = health.condition_names()
         for follower in status.followers:
             self._views[follower.node_id] = LeadersView(
                 last_index=0 if follower.state is ProgressState.SNAPSHOT else status.last_index,
@@ -191,19 +205,24 @@ class HealthCheck:
         if health_state.is_out_of_rotation and node.is_leader:
             node.transfer_leadership(self._priority.successor())
 
-    def _send(self) -> None:
-        now, before, self._sent = self._waits.now, self._sent, {}
+    def _send_reports(self) -> None:
+        now = self._waits.now
+        previously_sent, self._sent_reports = self._sent_reports, {}
         for member in self._links.peers:
             report = self._own_report(self._views.get(member))
-            last, sent_at = before.get(member, (None, now))
+            last_report, sent_at = previously_sent.get(member, (None, now))
             # After a new connection, send even an unchanged report: the peer may have just started.
-            if report != last or now >= sent_at + REPEAT_S or self._links.arrivals != self._arrivals:
+            if (
+                report != last_report
+                or now >= sent_at + REPEAT_S
+                or self._links.arrivals != self._arrivals_at_last_send
+            ):
                 self._links.send_health_report(
                     member, report, is_to_leader=member == self._node.soft_state.leader
                 )
                 sent_at = now
-            self._sent[member] = report, sent_at
-        self._arrivals = self._links.arrivals
+            self._sent_reports[member] = report, sent_at
+        self._arrivals_at_last_send = self._links.arrivals
 
     async def _probe_others(self, scope: trio.CancelScope) -> None:
         with scope:
@@ -213,5 +232,5 @@ class HealthCheck:
                         probes.start_soon(keep_probing, self._links, member, partial(self._on_probed, member))
 
     def _on_probed(self, member: int, is_reached: bool) -> None:
-        self._reached[member] = is_reached
-        self._news.unpark()
+        self._probe_results[member] = is_reached
+        self._news_waiter.unpark()

@@ -30,7 +30,7 @@ UPLOAD_BYTES_PER_S: Final = 64_000
 """A forwarded write begins to age only after the time that a link of this speed would need to carry it. The
 allowance is needed because no other member has the same work for comparison."""
 
-_LAG: Final = (Work.ENTRIES, Work.COMMIT)
+_LAG_KINDS: Final = (Work.ENTRIES, Work.COMMIT)
 """These kinds of work arrive whether or not a member serves clients. So a member that has caught up on them
 counts as healthy at once."""
 _DISK_CONDITIONS: Final = {Work.SYNC: HealthCondition.SLOW_DISK, Work.FLUSH: HealthCondition.STUCK_FLUSH}
@@ -49,29 +49,29 @@ class Waits:
         self._node = node
         self._links = links
         self._wait_limit_s = wait_limit_s
-        self._history: deque[dict[Work, float]] = deque([{}], round(MEMORY_S / SAMPLE_S))
+        self._age_history: deque[dict[Work, float]] = deque([{}], round(MEMORY_S / SAMPLE_S))
         """The ages at each sample, newest first."""
-        self._recent: deque[dict[Work, float]] = deque([{}], round(RECENT_S / SAMPLE_S))
-        """Like `_history`, but only for `RECENT_S`, and without any lag that this member has since made
+        self._recent_ages: deque[dict[Work, float]] = deque([{}], round(RECENT_S / SAMPLE_S))
+        """Like `_age_history`, but only for `RECENT_S`, and without any lag that this member has since made
         up."""
         self._backlogs: defaultdict[Work, Backlog] = defaultdict(Backlog)
         self._flush_step: tuple[FlushJob, int] | None = None
         self._flush_since = 0.0
         self._forwarded_since: float | None = None
-        self._confirming = trio.CancelScope()
-        self._moved: dict[Work, tuple[int, float]] = {}
+        self._confirmation_scope = trio.CancelScope()
+        self._path_progress: dict[Work, tuple[int, float]] = {}
         """For each kind of work that uses the path to the leader: the connection's byte count when it last
         grew, and the time of that sample."""
 
     @property
     def recent_ms(self) -> int:
         """The highest age that still counts against this member."""
-        return _longest_ms(self._recent)
+        return _longest_ms(self._recent_ages)
 
     @property
     def longest_ms(self) -> int:
         """The highest age that any work has reached within `MEMORY_S`."""
-        return _longest_ms(self._history)
+        return _longest_ms(self._age_history)
 
     def on_new_leader(self, *, is_to_blame: bool) -> None:
         """Drop the work that depended on the former leader. Unless this member `is_to_blame` for those waits,
@@ -80,17 +80,18 @@ class Waits:
         self._drop_forwarded()
         self._backlogs.pop(Work.ENTRIES, None)
         if not is_to_blame:
-            _forget((*_LAG, Work.FORWARDED), (*self._history, *self._recent))
+            _forget((*_LAG_KINDS, Work.FORWARDED), (*self._age_history, *self._recent_ages))
 
     def _drop_forwarded(self) -> None:
-        self._confirming.cancel()
+        self._confirmation_scope.cancel()
         self._forwarded_since = None
 
     def sample(self, view: LeadersView | None, tasks: trio.Nursery) -> None:
         """Measure the age of each kind of work. `view` is the current leader's view, if this node follows a
         leader."""
         self.now += SAMPLE_S
-        node, leader = self._node, self._node.soft_state.leader or 0
+        node = self._node
+        leader = node.soft_state.leader or 0
         committed = max(node.commit_index, view.commit_index if view else 0)
         ages = {
             Work.SYNC: self._age_s(Work.SYNC, *node.log_writes),
@@ -103,10 +104,10 @@ class Waits:
         elif not leader:  # the writes now wait for an election, and not for this member's path
             self._drop_forwarded()
         ages = node.health.ages_s = {work: round(age_s, 3) for work, age_s in ages.items() if age_s > 0}
-        self._history.appendleft(dict(ages))
-        if view is not None and all(ages.get(work, 0.0) <= SAMPLE_S for work in _LAG):
-            _forget(_LAG, self._recent)
-        self._recent.appendleft(dict(ages))
+        self._age_history.appendleft(dict(ages))
+        if view is not None and all(ages.get(work, 0.0) <= SAMPLE_S for work in _LAG_KINDS):
+            _forget(_LAG_KINDS, self._recent_ages)
+        self._recent_ages.appendleft(dict(ages))
         self._detect_stall(ages, leader)
         self._name_cause(ages)
 
@@ -117,9 +118,10 @@ class Waits:
     def _flush_age_s(self) -> float:
         """Return the age of the current step of an urgent flush. A whole flush may legitimately take long, so
         each step counts as a separate piece of work."""
-        flush, before = self._node.applier.flush, self._flush_step
+        flush = self._node.applier.flush
+        previous_step = self._flush_step
         self._flush_step = (flush, flush.steps) if flush is not None and flush.is_urgent else None
-        if before is None or before != self._flush_step:
+        if previous_step is None or previous_step != self._flush_step:
             self._flush_since = self.now
         return self.now - self._flush_since
 
@@ -139,8 +141,8 @@ class Waits:
                 return 0.0
             upload_s = min(max(sizes, default=0) / UPLOAD_BYTES_PER_S, REQUEST_TIMEOUT_S)
             self._forwarded_since = self.now + upload_s // SAMPLE_S * SAMPLE_S
-            self._confirming = trio.CancelScope()
-            tasks.start_soon(self._confirm_arrival, leader, self._confirming)
+            self._confirmation_scope = trio.CancelScope()
+            tasks.start_soon(self._confirm_arrival, leader, self._confirmation_scope)
         return self.now - self._forwarded_since
 
     async def _confirm_arrival(self, leader: int, scope: trio.CancelScope) -> None:
@@ -162,29 +164,36 @@ class Waits:
         # While this node's disk or tables are behind, flow control holds entries back, so the path is not to
         # blame.
         is_held_back = Work.SYNC in ages or self._node.applier.is_stalled
-        totals = {Work.ENTRIES: self._links.data_bytes_from, Work.FORWARDED: self._links.forwarded_bytes}
-        for work, bytes_of in totals.items():
+        byte_counters = {
+            Work.ENTRIES: self._links.data_bytes_from,
+            Work.FORWARDED: self._links.forwarded_bytes,
+        }
+        for work, bytes_of in byte_counters.items():
             if work not in ages or (work is Work.ENTRIES and is_held_back):
-                self._moved.pop(work, None)
+                self._path_progress.pop(work, None)
                 continue
-            total = bytes_of(leader)
-            first, since = self._moved.get(work, (total, self.now - SAMPLE_S))
-            has_moved = total >= first + PROGRESS_BYTES
+            total_bytes = bytes_of(leader)
+            previous_total, since = self._path_progress.get(work, (total_bytes, self.now - SAMPLE_S))
+            has_moved = total_bytes >= previous_total + PROGRESS_BYTES
             # A new connection counts from 0.
-            self._moved[work] = (total, self.now) if has_moved else (min(first, total), since)
+            self._path_progress[work] = (
+                (total_bytes, self.now) if has_moved else (min(previous_total, total_bytes), since)
+            )
         stalled_before = self.now - self._wait_limit_s + SAMPLE_S / 2
-        self.stalled = [work for work, (_, moved_at) in self._moved.items() if moved_at < stalled_before]
+        self.stalled = [
+            work for work, (_, moved_at) in self._path_progress.items() if moved_at < stalled_before
+        ]
 
     def _name_cause(self, ages: dict[Work, float]) -> None:
         """Update `cause`. A slow disk takes precedence, because it holds up the other work too."""
         if (oldest_s := max(ages.values(), default=0.0)) >= self._wait_limit_s:
-            of_disk = (
+            disk_conditions = (
                 condition
                 for work, condition in _DISK_CONDITIONS.items()
                 if ages.get(work, 0.0) >= oldest_s / 2
             )
             self.cause = next(
-                of_disk, HealthCondition.BROKEN_PATH if self.stalled else HealthCondition.LAGGING
+                disk_conditions, HealthCondition.BROKEN_PATH if self.stalled else HealthCondition.LAGGING
             )
 
 

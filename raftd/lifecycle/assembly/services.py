@@ -65,23 +65,22 @@ class _Calls(NamedTuple):
 
 
 def build_services(core: Core, duties: Duties, security: Security) -> Services:
-    configuration, node, headers, clients = (
-        core.configuration,
-        core.node,
-        core.headers,
-        core.admission.clients,
-    )
-    calls = _calls(core, duties)
+    configuration = core.configuration
+    node = core.node
+    headers = core.headers
+    clients = core.admission.clients
+    calls = _build_calls(core, duties)
     token_renewals = TokenRenewals(node, calls.unary, Lifetime(configuration.token_ttl_s))
     authenticator = Authenticator(
         node, core.state_machine, calls.unary, token_renewals, clients.forget_callers
     )
     clients.user_of = authenticator.user_name
     pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
-    watch = _watch(core, duties, pacing)
+    watch = _build_watch(core, duties, pacing)
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     auth = Auth(node, authenticator, calls.unary, token_renewals, headers)
-    gate, redirector = LeaderGate(node), Redirector(node, watch)
+    gate = LeaderGate(node)
+    redirector = Redirector(node, watch)
     unguarded = [
         *_data_services(core, duties, calls),
         watch.service(),
@@ -106,7 +105,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
             sessions=calls.streams,
             reclamation=duties.reclamation,
         ),
-        metrics=_metrics(core, duties, security),
+        metrics=_build_metrics(core, duties, security),
         members=members,
         watch=watch,
         auth=auth,
@@ -121,7 +120,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     )
 
 
-def _calls(core: Core, duties: Duties) -> _Calls:
+def _build_calls(core: Core, duties: Duties) -> _Calls:
     node, writes, headers = core.node, core.writes, core.headers
     quota = Quota(node, core.store, duties.alarms)
     streams = SessionStreams(
@@ -146,7 +145,7 @@ def _calls(core: Core, duties: Duties) -> _Calls:
     return _Calls(streams, session_writes, gets, Unary(node, writes, session_writes, headers))
 
 
-def _watch(core: Core, duties: Duties, pacing: SendPacing) -> Watch:
+def _build_watch(core: Core, duties: Duties, pacing: SendPacing) -> Watch:
     return Watch(
         node=core.node,
         publisher=duties.publisher,
@@ -181,7 +180,8 @@ def _data_services(core: Core, duties: Duties, calls: _Calls) -> list[Service]:
 
 
 def _operator_services(core: Core, duties: Duties, unary: Unary, security: Security) -> list[Service]:
-    node, backup_age = core.node, BackupAge()
+    node = core.node
+    backup_age = BackupAge()
     alarms = AlarmCalls(
         alarms=duties.alarms,
         links=core.links,
@@ -226,7 +226,7 @@ def _counters(core: Core, security: Security) -> dict[str, int]:
     }
 
 
-def _metrics(core: Core, duties: Duties, security: Security) -> NodeMetrics:
+def _build_metrics(core: Core, duties: Duties, security: Security) -> NodeMetrics:
     return NodeMetrics(
         node=core.node,
         store=core.store,

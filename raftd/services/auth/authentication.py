@@ -55,48 +55,50 @@ class Need(Enum):
     ROOT = "root"
 
 
-def _rows(service: str, need: Need, *methods: str) -> dict[str, Need]:
+def _needs_of(service: str, need: Need, *methods: str) -> dict[str, Need]:
     return {f"/{service}/{method}": need for method in methods}
 
 
 NEEDS: Final[Mapping[str, Need]] = {
-    **_rows("etcdserverpb.KV", Need.USER, "Range", "RangeStream", "Put", "DeleteRange", "Txn"),
-    **_rows("etcdserverpb.KV", Need.ROOT, "Compact"),
-    **_rows("etcdserverpb.Watch", Need.USER, "Watch"),
-    **_rows(
+    **_needs_of("etcdserverpb.KV", Need.USER, "Range", "RangeStream", "Put", "DeleteRange", "Txn"),
+    **_needs_of("etcdserverpb.KV", Need.ROOT, "Compact"),
+    **_needs_of("etcdserverpb.Watch", Need.USER, "Watch"),
+    **_needs_of(
         "etcdserverpb.Lease",
         Need.USER,
         *("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"),
     ),
-    **_rows("v3lockpb.Lock", Need.USER, "Lock", "Unlock"),
-    **_rows("v3electionpb.Election", Need.USER, "Campaign", "Proclaim", "Leader", "Observe", "Resign"),
-    **_rows("raftd.session.Session", Need.KEYS, "Stream"),
-    **_rows("etcdserverpb.Cluster", Need.USER, "MemberList"),
-    **_rows("etcdserverpb.Cluster", Need.ROOT, "MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"),
-    **_rows("etcdserverpb.Maintenance", Need.USER, "Status", "Alarm"),
-    **_rows(
+    **_needs_of("v3lockpb.Lock", Need.USER, "Lock", "Unlock"),
+    **_needs_of("v3electionpb.Election", Need.USER, "Campaign", "Proclaim", "Leader", "Observe", "Resign"),
+    **_needs_of("raftd.session.Session", Need.KEYS, "Stream"),
+    **_needs_of("etcdserverpb.Cluster", Need.USER, "MemberList"),
+    **_needs_of(
+        "etcdserverpb.Cluster", Need.ROOT, "MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"
+    ),
+    **_needs_of("etcdserverpb.Maintenance", Need.USER, "Status", "Alarm"),
+    **_needs_of(
         "etcdserverpb.Maintenance",
         Need.ROOT,
         *("Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"),
     ),
-    **_rows("etcdserverpb.Auth", Need.NOTHING, "Authenticate"),
+    **_needs_of("etcdserverpb.Auth", Need.NOTHING, "Authenticate"),
     # Users may query themselves and their own roles; the handlers check this.
-    **_rows("etcdserverpb.Auth", Need.USER, "UserGet", "RoleGet"),
-    **_rows(
+    **_needs_of("etcdserverpb.Auth", Need.USER, "UserGet", "RoleGet"),
+    **_needs_of(
         "etcdserverpb.Auth",
         Need.ROOT,
         *("AuthEnable", "AuthDisable", "AuthStatus"),
         *("UserAdd", "UserList", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole"),
         *("RoleAdd", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"),
     ),
-    **_rows("raftd.usage.Usage", Need.ROOT, "Top", "ReportBackupAge", "FinishCompaction"),
-    **_rows("raftd.usage.Usage", Need.USER, "Sizes"),
-    **_rows("raftd.usage.Usage", Need.NOTHING, "Report"),  # a proxy is no user
+    **_needs_of("raftd.usage.Usage", Need.ROOT, "Top", "ReportBackupAge", "FinishCompaction"),
+    **_needs_of("raftd.usage.Usage", Need.USER, "Sizes"),
+    **_needs_of("raftd.usage.Usage", Need.NOTHING, "Report"),  # a proxy is no user
     # These reveal the leader and the node's health, but no keys.
-    **_rows("raftd.table.LeaderTable", Need.NOTHING, "Watch", "Counters", "Report"),
-    **_rows("grpc.health.v1.Health", Need.NOTHING, "Check", "List", "Watch"),
-    **_rows("grpc.reflection.v1.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
-    **_rows("grpc.reflection.v1alpha.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
+    **_needs_of("raftd.table.LeaderTable", Need.NOTHING, "Watch", "Counters", "Report"),
+    **_needs_of("grpc.health.v1.Health", Need.NOTHING, "Check", "List", "Watch"),
+    **_needs_of("grpc.reflection.v1.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
+    **_needs_of("grpc.reflection.v1alpha.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
 }
 """The requirement for every method of the client port. A method that is missing here cannot be served."""
 
@@ -149,7 +151,7 @@ class Authenticator:
         self._state_machine = state_machine
         self._unary = unary
         self._renewals = renewals
-        self._policy = node.policy
+        self._last_handled_policy = node.policy
         self._lifetime = renewals.lifetime
         self._expiry_s = renewals.expiry_s()
         """The expiry time for a token that is used now."""
@@ -163,15 +165,18 @@ class Authenticator:
         """Return an implementation that runs `start` only for permitted callers, with the user in
         `call.user`."""
         need = NEEDS[method.path]
-        rule = _Rule(need, need is Need.ROOT or method.path in _PARTLY_ROOT_ONLY, start)
+        linearizable = need is Need.ROOT or method.path in _PARTLY_ROOT_ONLY
+        rule = _Rule(need, linearizable, start)
         return start if need is Need.NOTHING else partial(self._check, rule)
 
     def user_name(self, call: Call) -> str | None:
         """See `raftd.serving.usage.registry.Clients.user_of`."""
         policy = self._node.policy
         if token := token_in(call.metadata):
-            known = self._verified(policy, token) if policy.enabled else None
-            return policy.name_of(known.user) if known is not None else None if policy.users else ""
+            token_state = self._verified_token(policy, token) if policy.enabled else None
+            if token_state is not None:
+                return policy.name_of(token_state.user)
+            return None if policy.users else ""
         name = "" if call.identity is None else call.identity.user
         return name if policy.enabled and name in policy.users else ""
 
@@ -181,10 +186,10 @@ class Authenticator:
         node = self._node
         is_current = not (node.replay.is_pending or (rule.linearizable and node.has_leader))
         if is_current and self._refusal(call, rule.need, node.policy) is None:
-            self._enter(rule, request, call, node.policy)
+            self._start_call(rule, request, call, node.policy)
         else:
             call.spawn(
-                partial(self._confirm, rule, call), partial(self._enter_confirmed, rule, request, call)
+                partial(self._confirm, rule, call), partial(self._start_confirmed_call, rule, request, call)
             )
 
     async def _confirm(self, rule: _Rule, call: Call) -> Policy:
@@ -195,12 +200,12 @@ class Authenticator:
                 raise
             await refuse_watches(call, refused)
 
-    def _enter_confirmed(self, rule: _Rule, request: Any, call: Call, policy: Policy) -> None:
+    def _start_confirmed_call(self, rule: _Rule, request: Any, call: Call, policy: Policy) -> None:
         if call.user and not client_of(call).user:  # this node's policy was behind
             identify_again(call)
-        self._enter(rule, request, call, policy)
+        self._start_call(rule, request, call, policy)
 
-    def _enter(self, rule: _Rule, request: Any, call: Call, policy: Policy) -> None:
+    def _start_call(self, rule: _Rule, request: Any, call: Call, policy: Policy) -> None:
         if rule.linearizable:
             call.is_root = not policy.enabled or policy.is_root(call.user)
         if call.method.is_long:
@@ -211,25 +216,30 @@ class Authenticator:
     async def latest_policy(self, deadline: float, token: str = "") -> Policy:
         """Return the policy including all acknowledged changes or, without a quorum, this node's. Also loads
         the latest renewal of `token`. Raises Status."""
-        found: list[tuple[Policy, int]] = []
+        read_results: list[tuple[Policy, int]] = []
 
         def load(reader: Reader, budget: Budget) -> bytes:
-            found.append((self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0))
+            read_results.append(
+                (self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0)
+            )
             return b""
 
         await until_replayed(self._node, self._unary.deadline(deadline))
         await self._unary.read_latest(Read(load, internal=True), deadline)
-        policy, renewed_s = found[-1]
+        policy, renewed_s = read_results[-1]
         if not policy.enabled:
             if 0 < len(token) <= TOKEN_CACHED_BYTES:
-                self._cache(token, _Token(b"", "", 0))
-        elif (known := self._verified(policy, token)) is not None:
-            known.expires_s = max(known.expires_s, self._renewals.renewed_until_s(token, renewed_s))
+                self._cache(token, _Token(key=b"", user="", expires_s=0))
+        elif (token_state := self._verified_token(policy, token)) is not None:
+            token_state.expires_s = max(
+                token_state.expires_s, self._renewals.renewed_until_s(token, renewed_s)
+            )
         return policy
 
     async def _until_replayed(self, call: Call) -> None:
         """Wait for as much of the replay as the call needs. Raises Status."""
-        path, deadline = call.method.path, self._unary.deadline(call.deadline)
+        path = call.method.path
+        deadline = self._unary.deadline(call.deadline)
         if path == _SESSION_STREAM or (
             call.method.is_stream and call.metadata.get(HAS_OTHER_ENDPOINTS) == "true"
         ):
@@ -272,19 +282,22 @@ class Authenticator:
         return None if is_permitted else errors.PERMISSION_DENIED_ERROR
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
-        policy, before = applied.policy, self._policy
+        policy = applied.policy
+        previous_policy = self._last_handled_policy
         if (expires_s := self._lifetime.expiry_s(applied.cluster_time_ms)) > self._expiry_s:
             self._expiry_s = expires_s
-            if before.enabled:
+            if previous_policy.enabled:
                 with Contained("callback", function="renewing the tokens of streams"):
                     for call in self._long_calls:
-                        self._user_of(before, call)  # an open stream keeps its token alive
-        if policy is not None and policy is not before:
-            if _generation(policy) != _generation(before):
+                        self._user_of(previous_policy, call)  # an open stream keeps its token alive
+        if policy is not None and policy is not previous_policy:
+            if _generation(policy) != _generation(previous_policy):
                 self._policy_changed()
                 self._node.announce()  # proxies depend on it
-                self._recheck_streams(was_enabled=before.enabled)
-            self._policy = policy  # last, so that a second attempt after an error repeats all of this
+                self._recheck_streams(was_enabled=previous_policy.enabled)
+            self._last_handled_policy = (
+                policy  # last, so that a second attempt after an error repeats all of this
+            )
 
     def _recheck_streams(self, *, was_enabled: bool) -> None:
         """End the streams whose user is no longer valid, and make the others recheck their watches."""
@@ -314,41 +327,46 @@ class Authenticator:
             # enabled it.
             return policy.certified(name) if policy.enabled or name in policy.users else ""
         if not policy.enabled:
-            known = self._tokens.get(token)
+            token_state = self._tokens.get(token)
             # The token may be newer than this node's policy, unless it was seen with authentication disabled.
             is_ignored = (
-                not policy.users or len(token) > TOKEN_CACHED_BYTES or (known is not None and not known.user)
+                not policy.users
+                or len(token) > TOKEN_CACHED_BYTES
+                or (token_state is not None and not token_state.user)
             )
             return "" if is_ignored else None
-        known = self._verified(policy, token)
-        if known is None:
+        token_state = self._verified_token(policy, token)
+        if token_state is None:
             return None
-        if known.expires_s < self._expiry_s:
-            if known.expires_s * 1000 <= self._node.tables.cluster_time_ms and call not in self._long_calls:
+        if token_state.expires_s < self._expiry_s:
+            has_expired = token_state.expires_s * 1000 <= self._node.tables.cluster_time_ms
+            if has_expired and call not in self._long_calls:
                 return None
-            known.expires_s = self._expiry_s
+            token_state.expires_s = self._expiry_s
             self._renewals.add(token)
-        return known.user
+        return token_state.user
 
-    def _verified(self, policy: Policy, token: str) -> _Token | None:
+    def _verified_token(self, policy: Policy, token: str) -> _Token | None:
         """Verify a token; None if it is forged or revoked. Expiry is not checked."""
-        known = self._tokens.get(token)
-        if known is not None and known.user:
+        token_state = self._tokens.get(token)
+        if token_state is not None and token_state.user:
             # With thousands of streams, reverifying every token after each change would stall the node.
-            is_unrevoked = known.key == policy.token_key and policy.name_of(known.user) is not None
+            is_unrevoked = (
+                token_state.key == policy.token_key and policy.name_of(token_state.user) is not None
+            )
             if is_unrevoked:
-                return known
-        found = verified(policy, token)
-        if found is None:
+                return token_state
+        claims = verified(policy, token)
+        if claims is None:
             return None
-        name, expires_s = found
+        name, expires_s = claims
         if self._lifetime.is_short:  # the token may come from a member with a longer lifetime
             expires_s = min(expires_s, self._expiry_s)
         user = policy.signed_in(name, with_token_key=policy.version >= POLICY_VERSION)
         return self._cache(token, _Token(policy.token_key, user, expires_s))
 
-    def _cache(self, token: str, known: _Token) -> _Token:
+    def _cache(self, token: str, token_state: _Token) -> _Token:
         if len(self._tokens) >= TOKENS_CACHED:
             del self._tokens[next(iter(self._tokens))]
-        self._tokens[token] = known
-        return known
+        self._tokens[token] = token_state
+        return token_state

@@ -71,17 +71,17 @@ class Auth:
     def _change_handler(self, method: str) -> Handler:
         reply_type = _REPLIES[method]
 
-        async def change(request: Any, call: Call) -> Message:
+        async def handle(request: Any, call: Call) -> Message:
             return reply_type.FromString(await self.change(method, request, call.deadline, call.user))
 
-        return change
+        return handle
 
     async def change(self, method: str, request: Message, deadline: float, user: str = "") -> bytes:
         """Execute one of `CHANGING_METHODS`, and return its serialized reply. Raises Status."""
         if isinstance(request, auth_pb2.AuthUserChangePasswordRequest) and request.must_take_effect:
             request.must_take_effect = False  # the log has etcd's request
-            known = (await self.latest_policy(deadline)).users.get(request.name)
-            if known is not None and not known.password:
+            existing_user = (await self.latest_policy(deadline)).users.get(request.name)
+            if existing_user is not None and not existing_user.password:
                 raise errors.USER_WITHOUT_PASSWORD.not_done()
         if isinstance(request, auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest):
             await self._hash_password(request)
@@ -109,15 +109,15 @@ class Auth:
     async def authenticate(
         self, request: auth_pb2.AuthenticateRequest, call: Call
     ) -> auth_pb2.AuthenticateResponse:
-        hashed = _hash_of(await self._policy(call), request.name)
-        is_correct = await self._passwords.check(_caller(call), request.name, request.password, hashed)
+        password_hash = _hash_of(await self._policy(call), request.name)
+        is_correct = await self._passwords.check(_caller(call), request.name, request.password, password_hash)
         # The password may have changed while the check was queued, and a token is signed with the password
         # hash.
         policy = await self._policy(call)
         if is_correct and not policy.token_key:
             await self._renewals.prepare(policy, call.deadline)
             policy = await self._policy(call)
-        if _hash_of(policy, request.name) != hashed or (is_correct and not policy.token_key):
+        if _hash_of(policy, request.name) != password_hash or (is_correct and not policy.token_key):
             raise errors.USERS_CHANGED.status()
         if not is_correct:
             raise (_UNVERIFIED if self._node.quorum.is_lost else errors.AUTH_FAILED).status()

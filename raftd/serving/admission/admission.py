@@ -126,9 +126,11 @@ class ClientAccount(Holder):
         """A cache: while `Clients.epoch` equals `_caller_epoch`, calls with `_caller_metadata` belong to
         `_caller`."""
         self._uploader = Client("incomplete requests")
+        """A stand-in client, which is charged for the requests that are still arriving on this connection."""
 
     def admit(self, call: Call) -> None:
-        admission, client = self.admission, self.identify(call)
+        admission = self.admission
+        client = self.identify(call)
         call.ticket = ticket = CallTicket(self, client, call)
         self.used_at = ticket.began_at
         if not call.method.is_long:
@@ -146,7 +148,8 @@ class ClientAccount(Holder):
     def release(self, call: Call) -> bool:
         if (ticket := ticket_of(call)) is None:
             return True
-        client, now = ticket.client, time.monotonic()
+        client = ticket.client
+        now = time.monotonic()
         if ticket.was_deferred:
             self.unsent.forget(self, ticket)
         elif call.reply is not None and (size_bytes := len(call.reply)) > budgets.SMALL_BYTES:
@@ -206,7 +209,8 @@ class ClientAccount(Holder):
             or clients.epoch != self._caller_epoch
         ):
             user = clients.user_of(call)
-            self._caller, self._caller_epoch = clients.named(user or "", call), clients.epoch
+            self._caller = clients.named(user or "", call)
+            self._caller_epoch = clients.epoch
             self._caller_metadata = None if user is None else call.received_metadata
             if not self.client.is_proxy:
                 self.belongs_to(self._caller)
@@ -223,6 +227,7 @@ class CallTicket(Ticket):
     """The ticket of a gRPC or HTTP call. `Call.ticket` refers to it until the call ends."""
 
     was_deferred = False
+    """True once the call has been put off by `defer`."""
     reading_s = 0.0
     """The time that a node has spent reading the store for this call."""
 
@@ -246,7 +251,9 @@ class CallTicket(Ticket):
         return 0.0 if self.call.deadline == math.inf else self.call.deadline - current_time()
 
     def defer(self, size_bytes: int) -> None:
-        self.was_deferred, self.admitted_at = True, math.inf
+        """Drop a read's reply, so that the read can be executed again when the reply fits."""
+        self.was_deferred = True
+        self.admitted_at = math.inf
         self.call.discard_reply()
         self.account.unsent.defer(self.account, self, size_bytes)
 
@@ -286,8 +293,9 @@ def time_as_read(call: Call) -> None:
 def identify_again(call: Call) -> None:
     """Move a running call to its user, whose credentials have just been verified."""
     if (ticket := ticket_of(call)) is not None:
-        former, ticket.client = ticket.client, ticket.account.identify(call, afresh=True)
-        for client, sign in ((former, -1), (ticket.client, 1)):
+        former_client = ticket.client
+        ticket.client = ticket.account.identify(call, afresh=True)
+        for client, sign in ((former_client, -1), (ticket.client, 1)):
             client.calls = max(0, client.calls + sign)
             if call.method.is_long:
                 client.streams += sign

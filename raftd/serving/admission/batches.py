@@ -21,7 +21,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.session.messages import Batch, Outcome, Read, ReadResult, Result, Written
 
-_UNKNOWN: Final = ("Session", b"")
+_UNKNOWN_OPERATION: Final = ("Session", b"")
 _ABANDONED: Final = Status(errors.CANCELLED, "the stream ended, or the leader changed", Outcome.UNKNOWN)
 
 Admitted = Callable[[Batch | None, Sequence[Read], Status | None], None]
@@ -40,7 +40,7 @@ class BatchTicket(Ticket):
         self.meter = meter
         self.session = session
         self.numbers = numbers
-        self.last: int = numbers[-1]
+        self.last_number: int = numbers[-1]
 
     def start(self) -> None:
         self.meter.on_decided(self, None)
@@ -49,9 +49,9 @@ class BatchTicket(Ticket):
         self.meter.on_decided(self, status)
 
     def remaining_s(self) -> float:
-        sent_ms = self.timeouts_ms()
+        timeouts_ms = self.timeouts_ms()
         # A batch without a deadline may wait indefinitely, because its stream is not read meanwhile.
-        return max(sent_ms) / 1000 - (time.monotonic() - self.began_at) if all(sent_ms) else math.inf
+        return max(timeouts_ms) / 1000 - (time.monotonic() - self.began_at) if all(timeouts_ms) else math.inf
 
     @abstractmethod
     def timeouts_ms(self) -> Sequence[int]:
@@ -106,10 +106,10 @@ class StreamMeter:
         self._clients = self.admission.clients
         self._call = ticket.call
         self._on_admitted = on_admitted
-        self._waiting: BatchTicket | None = None
+        self._undecided_ticket: BatchTicket | None = None
         self._flights: dict[int, dict[int, BatchTicket]] = {}
         """The batches in flight, by session, and by the number of the last operation."""
-        self._audited: dict[tuple[int, int], tuple[str, bytes]] = {}
+        self._operations_to_audit: dict[tuple[int, int], tuple[str, bytes]] = {}
         """The unanswered operations by session and number, if there is an audit log."""
         self._counts = OperationCounts(self.admission.traffic, ticket.call)
         self._sweep = self._expire
@@ -123,40 +123,42 @@ class StreamMeter:
             self._counts.on_reads(reads, ticket.numbers)
         else:
             self._counts.on_commands(batch)
-        if ticket.last in self._flights.get(ticket.session, ()):
+        if ticket.last_number in self._flights.get(ticket.session, ()):
             ticket.pass_to(self._on_admitted, None)  # a retry of one in flight is not counted again
         else:
-            self._waiting = ticket
+            self._undecided_ticket = ticket
             self.admission.admit(ticket)
 
     def on_decided(self, ticket: BatchTicket, refusal: Status | None) -> None:
-        self._waiting = None
-        self._flights.setdefault(ticket.session, {})[ticket.last] = ticket
+        self._undecided_ticket = None
+        self._flights.setdefault(ticket.session, {})[ticket.last_number] = ticket
         if self._clients.audit is not None and ticket.session:
             for index, number in enumerate(ticket.numbers):
-                self._audited[ticket.session, number] = ticket.operation(index)
+                self._operations_to_audit[ticket.session, number] = ticket.operation(index)
         ticket.pass_to(self._on_admitted, refusal)
 
     # Results.
 
     def on_written(self, written: Written) -> None:
-        if self._audited:
+        if self._operations_to_audit:
             self.on_results(written.results())
             return
         self._counts.on_written(written)
         if flights := self._flights.get(written.session):
             for sequence in written.sequences:
                 if sequence in flights:
-                    self._finish(flights[sequence], 0, False)
+                    self._finish(flights[sequence], reply_bytes=0, is_refused=False)
 
     def on_results(self, results: Sequence[Result]) -> None:
         self._counts.on_results(results)
         for session, sequence, code, text, body, outcome in results:
             is_refused = False
-            if code or self._audited:
-                known = Outcome.NOT_DONE if outcome <= Outcome.NOT_DONE else Outcome.UNKNOWN
+            if code or self._operations_to_audit:
+                known_outcome = Outcome.NOT_DONE if outcome <= Outcome.NOT_DONE else Outcome.UNKNOWN
                 is_ok = code == errors.OK and outcome == Outcome.DEFINITE
-                is_refused = self._record(session, sequence, body if is_ok else Status(code, text, known))
+                is_refused = self._record(
+                    session, sequence, body if is_ok else Status(code, text, known_outcome)
+                )
             flights = self._flights.get(session)
             if flights is not None and sequence in flights:
                 self._finish(flights[sequence], len(body), is_refused)
@@ -166,15 +168,15 @@ class StreamMeter:
         flights = self._flights.get(READS, {})
         for number, code, text, body in results:
             is_refused = False
-            if code or self._audited:
+            if code or self._operations_to_audit:
                 is_refused = self._record(READS, number, Status(code, text) if code else body)
             if number in flights:
                 self._finish(flights[number], len(body), is_refused)
 
     def _record(self, session: int, number: int, answer: bytes | Status) -> bool:
         """Count and audit the result of one operation. Return True if it is a refusal."""
-        audited = self._audited.pop((session, number), None)
-        operation, request = audited or _UNKNOWN
+        audited = self._operations_to_audit.pop((session, number), None)
+        operation, request = audited or _UNKNOWN_OPERATION
         if isinstance(answer, Status) and errors.is_refusal(answer):
             operation, request = audited or self._operation_in_flight(session, number)
             self._clients.on_refused(self.client, self._call, operation, request, answer)
@@ -185,13 +187,15 @@ class StreamMeter:
 
     def _operation_in_flight(self, session: int, number: int) -> tuple[str, bytes]:
         for ticket in self._flights.get(session, {}).values():
-            if ticket.numbers[0] <= number <= ticket.last:
+            if ticket.numbers[0] <= number <= ticket.last_number:
                 return ticket.operation(bisect_left(ticket.numbers, number))
-        return _UNKNOWN
+        return _UNKNOWN_OPERATION
 
     def _finish(self, ticket: BatchTicket, reply_bytes: int, is_refused: bool) -> None:
         """End a batch. For the usage statistics, its last result represents all of its results."""
-        clients, samples, now = self._clients, self._clients.samples, time.monotonic()
+        clients = self._clients
+        samples = clients.samples
+        now = time.monotonic()
         self._release(ticket, now)
         samples.countdown -= ticket.count
         while samples.countdown <= 0:
@@ -205,7 +209,7 @@ class StreamMeter:
 
     def _release(self, ticket: BatchTicket, now: float) -> None:
         flights = self._flights[ticket.session]
-        del flights[ticket.last]
+        del flights[ticket.last_number]
         if not flights and ticket.session != READS:
             del self._flights[ticket.session]
         self.admission.release(ticket, now)
@@ -231,7 +235,7 @@ class StreamMeter:
         for ticket in self._in_flight():
             if ticket.session != READS:
                 self._release(ticket, time.monotonic())
-        for session, number in list(self._audited):
+        for session, number in list(self._operations_to_audit):
             if session != READS:
                 self._record(session, number, _ABANDONED)
 
@@ -240,6 +244,6 @@ class StreamMeter:
         self._counts.abandon(READS)
         for ticket in self._in_flight():
             self._release(ticket, time.monotonic())
-        if self._waiting is not None:
-            self.admission.release(self._waiting, time.monotonic())
+        if self._undecided_ticket is not None:
+            self.admission.release(self._undecided_ticket, time.monotonic())
         del self.admission.sweeps[self._sweep]

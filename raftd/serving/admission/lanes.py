@@ -51,6 +51,7 @@ class Ticket:
     lane: Lane | None = None
     """The lane that it has entered or waits for."""
     cost = 0
+    """What it takes of its lane's window: its bytes if it is large, and otherwise its count."""
     is_queued = False
 
     def __init__(self, client: Client, default_lane: Lane | None, count: int, size_bytes: int) -> None:
@@ -104,7 +105,8 @@ class Lanes:
 
     def release(self, ticket: Ticket, now: float) -> None:
         """Free the place of a ticket that has its result, or whose caller has left."""
-        lane, ticket.lane, client = ticket.lane, None, ticket.client
+        lane, ticket.lane = ticket.lane, None
+        client = ticket.client
         if lane is not None:
             lane.leave(ticket, now)
         elif ticket.default_lane is not None and _is_modest(client, now):
@@ -127,7 +129,8 @@ class Lanes:
         client.queued_bytes += change_bytes
 
     def _lane_for(self, ticket: Ticket) -> Lane | None:
-        client, is_large = ticket.client, ticket.size_bytes > ticket.count * SMALL_BYTES
+        client = ticket.client
+        is_large = ticket.size_bytes > ticket.count * SMALL_BYTES
         if (
             ticket.default_lane is None
             or client.is_proxy
@@ -163,14 +166,14 @@ class Lane:
         self.window = Window(window_min, window_max)
         self._queue: list[tuple[int, int, Ticket]] = []
         """A heap by virtual finish time, then by arrival. It may hold tickets that have left."""
-        self._waiting = 0
+        self._queued_count = 0
         self._finish_times: dict[Client, int] = {}
         self._virtual_time = 0
         self._is_start_scheduled = False
 
     def try_enter(self, ticket: Ticket) -> bool:
         """Let a ticket in if it need not wait."""
-        if self._waiting or not self._has_capacity(ticket.cost, ticket.began_at):
+        if self._queued_count or not self._has_capacity(ticket.cost, ticket.began_at):
             return False
         ticket.lane = self
         self.in_flight += ticket.cost
@@ -182,7 +185,8 @@ class Lane:
         self._finish_times[ticket.client] = finish_time
         self._lanes.delayed += 1
         heapq.heappush(self._queue, (finish_time, self._lanes.delayed, ticket))
-        ticket.lane, ticket.admitted_at = self, math.inf
+        ticket.lane = self
+        ticket.admitted_at = math.inf
         self._count_queued(ticket, 1)
         self.window.was_full = True
 
@@ -193,7 +197,7 @@ class Lane:
         """Remove a ticket from the queue, or record the end of one that has entered."""
         if ticket.is_queued:
             self._count_queued(ticket, -1)
-            if len(self._queue) > 2 * self._waiting:
+            if len(self._queue) > 2 * self._queued_count:
                 self._queue = [item for item in self._queue if item[2].is_queued]
                 heapq.heapify(self._queue)
             return
@@ -203,7 +207,7 @@ class Lane:
             is_round_complete = self.window.record(ticket.cost, now - entered_at)
             if is_round_complete:
                 self._end_round(now)
-        if self._waiting and not self._is_start_scheduled:
+        if self._queued_count and not self._is_start_scheduled:
             self._is_start_scheduled = True
             Poller.get().call_soon(self._start_waiting)
 
@@ -219,12 +223,12 @@ class Lane:
         delay_s = LATENCY_GOAL_S if is_contended else self._uncontended_delay_s
         # While a modest client is present, one more large request is already a lot.
         self.window.end_round(now, delay_s, may_slow_start=not (self._always_adapts and is_contended))
-        self.window.was_full = self._waiting > 0
+        self.window.was_full = self._queued_count > 0
 
     def _start_waiting(self) -> None:
         self._is_start_scheduled = False
         now = time.monotonic()
-        while self._waiting and self._has_capacity(self._queue[0][2].cost, now):
+        while self._queued_count and self._has_capacity(self._queue[0][2].cost, now):
             self._virtual_time, _, ticket = heapq.heappop(self._queue)
             if ticket.is_queued:
                 self._count_queued(ticket, -1)
@@ -233,12 +237,13 @@ class Lane:
                 ticket.start()
 
     def _count_queued(self, ticket: Ticket, sign: int) -> None:
+        """Account for a ticket that enters the queue (`sign` is 1) or leaves it (-1)."""
         ticket.is_queued = sign > 0
-        self._waiting += sign
+        self._queued_count += sign
         self._lanes.count_queued(ticket.client, sign * (ticket.size_bytes + _OVERHEAD_BYTES))
-        if not self._waiting:
+        if not self._queued_count:
             self._finish_times.clear()
             self._queue.clear()
-        elif len(self._finish_times) > 2 * self._waiting + BUSY_CALLS:
+        elif len(self._finish_times) > 2 * self._queued_count + BUSY_CALLS:
             times = self._finish_times.items()
             self._finish_times = {client: at for client, at in times if at > self._virtual_time}

@@ -82,45 +82,48 @@ class OperationCounts:
         self._traffic = traffic
         self._durations_of = durations_by_method(traffic)
         self._is_counted = PROXY_METADATA not in call.metadata
-        self._ignored = MethodCalls()
+        self._uncounted_calls = MethodCalls()
         self._pending: dict[int, dict[int, _Group]] = {}
         """By session and number, so an operation that is sent again while it is pending counts once."""
         for method in _METHOD_OF_KIND.values():
             self._calls_of(method)  # Prometheus misses a rise of a counter that it has not seen at 0
 
     def on_commands(self, batch: Batch) -> None:
-        kinds, timeout_s = batch.kinds, _timeout_s(batch.remaining_ms)
-        if kinds.count(kinds[:1]) == len(kinds):
-            self._add(batch.session, dict.fromkeys(batch.sequences, self._commands(kinds[0], timeout_s)))
+        kinds = batch.kinds
+        timeout_s = _timeout_s(batch.remaining_ms)
+        if kinds.count(kinds[:1]) == len(kinds):  # all are of one kind
+            self._add(
+                batch.session, dict.fromkeys(batch.sequences, self._group_for_commands(kinds[0], timeout_s))
+            )
         else:
-            groups = {kind: self._commands(kind, timeout_s) for kind in set(kinds)}
+            groups = {kind: self._group_for_commands(kind, timeout_s) for kind in set(kinds)}
             self._add(
                 batch.session, dict(zip(batch.sequences, [groups[kind] for kind in kinds], strict=True))
             )
 
     def on_reads(self, reads: Sequence[Read], ids: Sequence[int]) -> None:
         timeout_s = _timeout_s(list(map(_REMAINING_MS, reads)))
-        arrived = dict.fromkeys(ids, self._reads("Range", timeout_s))
+        group_by_id = dict.fromkeys(ids, self._group_for_reads("Range", timeout_s))
         if any(map(_IS_TXN, reads)):
             transactions = [read.id for read in reads if read.txn]
-            arrived.update(dict.fromkeys(transactions, self._reads("Txn", timeout_s)))
-        self._add(READS, arrived)
+            group_by_id.update(dict.fromkeys(transactions, self._group_for_reads("Txn", timeout_s)))
+        self._add(READS, group_by_id)
 
     def on_written(self, written: Written) -> None:
         self._on_answered(written.session, written.sequences, OK)
 
     def on_results(self, results: Sequence[Result]) -> None:
-        answered: dict[int, list[int]] = {}
+        succeeded: dict[int, list[int]] = {}
         for session, sequence, code, _, _, outcome in results:
             if code == OK and outcome == _DEFINITE:
-                if session not in answered:
-                    answered[session] = []
-                answered[session].append(sequence)
+                if session not in succeeded:
+                    succeeded[session] = []
+                succeeded[session].append(sequence)
             elif outcome == _SESSION_EXPIRED:  # the client repeats the command in a new session
                 self._forget(session, sequence)
             else:
                 self._on_failed(session, sequence, code or UNAVAILABLE, outcome == _UNKNOWN or not session)
-        for session, sequences in answered.items():
+        for session, sequences in succeeded.items():
             self._on_answered(session, sequences, OK)
 
     def on_read_results(self, results: Sequence[ReadResult]) -> None:
@@ -131,7 +134,7 @@ class OperationCounts:
             if result.code == OK:
                 self._on_answered(READS, (result.id,), OK)
             else:
-                self._on_failed(READS, result.id, result.code, False)
+                self._on_failed(READS, result.id, result.code, is_retried_to_the_end=False)
 
     def expire(self) -> None:
         """Count the operations whose deadlines have passed. Their results will be ignored."""
@@ -149,21 +152,25 @@ class OperationCounts:
             if session != READS:
                 self.abandon(session)
 
-    def _commands(self, kind: int, timeout_s: float) -> _Group:
+    def _group_for_commands(self, kind: int, timeout_s: float) -> _Group:
         calls = self._calls_of(_METHOD_OF_KIND.get(kind))
         return _Group(calls, self._durations_of.get(OF_KIND.get(kind, "")), current_time(), timeout_s)
 
-    def _reads(self, name: str, timeout_s: float) -> _Group:
+    def _group_for_reads(self, name: str, timeout_s: float) -> _Group:
         return _Group(self._calls_of(_METHODS[name]), self._traffic.read_durations, current_time(), timeout_s)
 
     def _calls_of(self, method: Method | None) -> MethodCalls:
-        return self._traffic.calls_of(method) if method is not None and self._is_counted else self._ignored
+        return (
+            self._traffic.calls_of(method)
+            if method is not None and self._is_counted
+            else self._uncounted_calls
+        )
 
-    def _add(self, session: int, arrived: dict[int, _Group]) -> None:
+    def _add(self, session: int, group_by_number: dict[int, _Group]) -> None:
         if session in self._pending:
-            self._pending[session].update(arrived)
+            self._pending[session].update(group_by_number)
         else:
-            self._pending[session] = arrived
+            self._pending[session] = group_by_number
 
     def _on_failed(self, session: int, number: int, code: int, is_retried_to_the_end: bool) -> None:
         """Count a failure, unless the client will send the operation again under the same number.

@@ -102,8 +102,8 @@ class UnsentBytes(Admission):
         self._holders: dict[Holder, None] = {}
         """The holders that have unsent bytes."""
         self._has_holders = trio.Event()
-        self._builders = Waiters()
-        self._will_restart = False
+        self._capacity_waiters = Waiters()
+        self._is_restart_scheduled = False
 
     def open(self, connection: Connection) -> Account:
         return Holder(self, connection)
@@ -126,8 +126,8 @@ class UnsentBytes(Admission):
             self._has_holders.set()
         else:
             self._holders.pop(holder, None)
-        if change_bytes < 0 and (self.deferred or self._builders) and not self._will_restart:
-            self._will_restart = True
+        if change_bytes < 0 and (self.deferred or self._capacity_waiters) and not self._is_restart_scheduled:
+            self._is_restart_scheduled = True
             Poller.get().call_soon(self._restart)
 
     def defer(self, holder: Holder, read: Ticket, size_bytes: int) -> None:
@@ -147,7 +147,7 @@ class UnsentBytes(Admission):
     async def wait_for_capacity(self) -> None:
         """Wait until some client has capacity. Large replies on session streams cannot be discarded."""
         while not has_share(0, self.counted_bytes - sum(self._reserved.values()), BUFFER_BYTES):
-            await self._builders.park()
+            await self._capacity_waiters.park()
 
     async def run(self) -> None:
         """End the stalled responses, until cancelled."""
@@ -163,7 +163,7 @@ class UnsentBytes(Admission):
 
     def _drop_stalled(self) -> None:
         """Under pressure, drop the largest first, until half of the budget is free."""
-        parties = len(self._holders.keys() | self.deferred.keys()) + len(self._builders)
+        parties = len(self._holders.keys() | self.deferred.keys()) + len(self._capacity_waiters)
         is_pressed = self.total_bytes >= BUFFER_BYTES and parties > 1
         for holder in sorted(self._holders, key=_unsent_bytes, reverse=True):
             # A proxy always reads, however busy it is.
@@ -179,11 +179,11 @@ class UnsentBytes(Admission):
 
     def _restart(self) -> None:
         """Restart deferred reads round robin. Connections that have read all their replies go first."""
-        self._will_restart = False
-        self._builders.unpark_all()
-        turns = sorted(self.deferred, key=self._holders.__contains__)
-        while turns := [holder for holder in turns if self._restart_one(holder)]:
-            pass
+        self._is_restart_scheduled = False
+        self._capacity_waiters.unpark_all()
+        holders = sorted(self.deferred, key=self._holders.__contains__)
+        while holders:
+            holders = [holder for holder in holders if self._restart_one(holder)]
 
     def _restart_one(self, holder: Holder) -> bool:
         reads = self.deferred.get(holder)

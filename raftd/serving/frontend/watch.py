@@ -30,8 +30,8 @@ from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
 
 REQUESTS_PER_STEP: Final = 64
-"""After this many requests that have arrived together, which take about a millisecond,
- other tasks get to run."""
+"""After this many requests that have arrived together, which take about a millisecond, other tasks get to
+run."""
 BURST_REQUESTS_MIN: Final = 4
 """If this many requests arrive together, as a proxy's do, their responses go through the outbox, so that they
 share a system call."""
@@ -55,18 +55,19 @@ class WatchFrontend(ABC):
         self._leadership = leadership
         self._election_timeout_s = election_timeout_s
         self._pacing = pacing
-        self._ids = WatchIds()
+        self._id_chooser = WatchIds()
         self._watch_ids: Collection[int] = ()
-        self._counted = 0
+        self._counted_watches = 0
+        """This stream's part in the client's and the server's number of watches."""
         self._is_in_burst = False
-        self._filled = trio.Event()
+        self._outbox_filled = trio.Event()
         self._requests: deque[bytes] = deque()
         """The unhandled requests of those that arrived together. Later requests stay in the stream
         (backpressure)."""
         self._is_busy = False
         """True while a request waits for the store. Requests are answered in order."""
         self._is_advancing = False
-        self._served: Outbox | None = None
+        self._served_outbox: Outbox | None = None
         """The outbox, while the stream is served."""
         self._outbox_shrank = Waiters()
         self._nursery: trio.Nursery
@@ -74,9 +75,10 @@ class WatchFrontend(ABC):
     async def _serve(self, outbox: Outbox, ids: Collection[int]) -> None:
         """Serve until the client disconnects. `ids` is a live view of the current watch ids. Raises
         Status."""
-        client, self._watch_ids = client_of(self._stream), ids
+        self._watch_ids = ids
+        client = client_of(self._stream)
         client.watched_keys[self] = self._watched_keys
-        self._served = outbox
+        self._served_outbox = outbox
         try:
             async with trio.open_nursery() as self._nursery:
                 if wants_leader(self._stream.metadata):
@@ -87,7 +89,7 @@ class WatchFrontend(ABC):
                     # As in etcd, a client that half-closes keeps receiving events until it ends the call.
                     await self._write(outbox)
                 finally:
-                    self._stream.on_ready = self._served = None
+                    self._stream.on_ready = self._served_outbox = None
         finally:
             del client.watched_keys[self]
             self._watch_ids = ()
@@ -103,23 +105,24 @@ class WatchFrontend(ABC):
     def _count_watches(self) -> None:
         """Update the client's and the server's number of watches."""
         if self._ticket is not None:
-            change = len(self._watch_ids) - self._counted
-            self._counted += change
+            change = len(self._watch_ids) - self._counted_watches
+            self._counted_watches += change
             self._ticket.client.watches += change
             self._ticket.account.admission.watches += change
 
     @ends_its_call
     def _advance(self) -> None:
         """Handle requests until none is left, one has to wait, or the client is not reading its responses."""
-        if self._is_advancing or self._served is None:
+        if self._is_advancing or self._served_outbox is None:
             return
-        self._is_advancing, handled = True, 0
+        self._is_advancing = True
+        handled_count = 0
         while not self._is_busy and self._has_request() and self.has_capacity:
             self._is_busy = True
-            if handled == REQUESTS_PER_STEP:
+            if handled_count == REQUESTS_PER_STEP:
                 self._after(trio.lowlevel.checkpoint, self._on_handled)
             else:
-                handled += 1
+                handled_count += 1
                 self._handle(parse(WatchRequest, self._requests.popleft()))
         self._is_advancing = False  # an error skips this line, and ends the call
 
@@ -146,17 +149,18 @@ class WatchFrontend(ABC):
 
     @ends_its_call
     def _create_or_refuse(self, request: WatchRequest) -> None:
-        outbox, create = self._served, request.create_request
+        outbox = self._served_outbox
+        create_request = request.create_request
         if outbox is None:
             return
         self._count_watches()  # the server may have cancelled some
-        if reason := reason_to_refuse(create, self._watch_ids) or self._refusal_of(request):
+        if reason := reason_to_refuse(create_request, self._watch_ids) or self._refusal_of(request):
             header = self._current_header()
             outbox.put(
                 control_response(header, INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=reason)
             )
         else:
-            self._create(self._ids.choose(create.watch_id, self._watch_ids), create)
+            self._create(self._id_chooser.choose(create_request.watch_id, self._watch_ids), create_request)
         self._on_handled()
 
     def _on_handled(self) -> None:
@@ -167,17 +171,17 @@ class WatchFrontend(ABC):
 
     def _after(self, step: Callable[[], Awaitable[None]], then: Callable[[], None]) -> None:
         """Run `step` in a task, and then call `then`, unless the stream has ended."""
-        if self._served is not None:
+        if self._served_outbox is not None:
             self._nursery.start_soon(_run_in_order, step, then)
 
     def _refusal_of(self, request: WatchRequest) -> str:
-        reason = self._reached_limit() or self._reason_to_refuse(request.create_request)
+        reason = self._limit_refusal() or self._reason_to_refuse(request.create_request)
         if reason:
             code = errors.RESOURCE_EXHAUSTED  # a cancelled watch has no code, so use any refusal
             record_refusal(self._stream, "Watch", request.SerializeToString(), Status(code, reason))
         return reason
 
-    def _reached_limit(self) -> str:
+    def _limit_refusal(self) -> str:
         if self._ticket is None:
             return ""
         total = self._ticket.account.admission.watches + self._extra_watches()
@@ -186,7 +190,7 @@ class WatchFrontend(ABC):
         return f"raftd: too many watches: this client exceeds its share of the limit of {budgets.WATCHES}"
 
     def _wake_writer(self) -> None:
-        self._filled.set()
+        self._outbox_filled.set()
 
     @ends_its_call
     def _send_at_once(self, message: Serialized) -> bool:
@@ -197,8 +201,8 @@ class WatchFrontend(ABC):
     async def _write(self, outbox: Outbox) -> None:
         with suppress(StreamEnded):
             while True:
-                await self._filled.wait()
-                self._filled = trio.Event()
+                await self._outbox_filled.wait()
+                self._outbox_filled = trio.Event()
                 while len(outbox):
                     await self._pacing.next()
                     messages = [self._with_full_header(message) for message in outbox.next_batch()]
@@ -212,7 +216,7 @@ class WatchFrontend(ABC):
 
     async def wait_flushed(self) -> None:
         """Wait until all queued responses have been handed to the network, or the stream has ended."""
-        while self._served is not None and len(self._served):
+        while self._served_outbox is not None and len(self._served_outbox):
             await self._outbox_shrank.park()
         await self._stream.idle()
 

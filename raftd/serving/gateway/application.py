@@ -56,7 +56,7 @@ class Gateway:
         traffic: Traffic | None = None,
     ) -> None:
         self._traffic = traffic or Traffic()
-        self._slots = trio.CapacityLimiter(calls_max) if calls_max else nullcontext()
+        self._call_slots = trio.CapacityLimiter(calls_max) if calls_max else nullcontext()
         self._hosts = hosts
         self._routes = routes
         self._health = health
@@ -64,11 +64,12 @@ class Gateway:
         self._grace_s = 0.0
         self._refusal = errors.STOPPING.status()
         self._renderer = Renderer()
-        self._parsers = trio.CapacityLimiter(PARSER_THREADS)
+        self._parser_limiter = trio.CapacityLimiter(PARSER_THREADS)
 
     def stop(self, grace_s: float, refusal: Status | None = None) -> None:
         """End streams now and other calls after `grace_s`, as the gRPC server does."""
-        self._grace_s, self._refusal = grace_s, refusal or self._refusal
+        self._grace_s = grace_s
+        self._refusal = refusal or self._refusal
         self._stopping.set()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -108,7 +109,8 @@ class Gateway:
         if exchange.method != "POST":
             raise _WRONG_METHOD.status()
         exchange.check_site(self._hosts)
-        calls, code = self._traffic.calls_of(route.method), errors.CANCELLED
+        calls = self._traffic.calls_of(route.method)
+        code = errors.CANCELLED
         calls.started += 1
         try:
             if await self._answer_call(exchange, route):
@@ -130,7 +132,7 @@ class Gateway:
         except Status as refused:
             exchange.account.on_refused(call, refused)
             raise
-        requests = await self._parsed(exchange, route)
+        requests = await self._read_requests(exchange, route)
         self._traffic.calls_of(route.method).received += len(requests)
         self._traffic.count_messages(received_bytes=sum(map(len, requests)))
         has_ended = False
@@ -145,15 +147,15 @@ class Gateway:
             nursery.cancel_scope.cancel()
         return has_ended
 
-    async def _parsed(self, exchange: Exchange, route: Route) -> list[bytes]:
+    async def _read_requests(self, exchange: Exchange, route: Route) -> list[bytes]:
         """Read the body, and return its requests in protobuf's encoding. Raises Status."""
         body = await exchange.body()
-        serialized = partial(parse, body, route.request, is_stream=route.method.client_streaming)
+        parse_body = partial(parse, body, route.request, is_stream=route.method.client_streaming)
         if len(body) <= PARSED_INLINE_BYTES:
-            return serialized()
+            return parse_body()
         try:
             exchange.account.count_received(len(body))
-            return await trio.to_thread.run_sync(serialized, limiter=self._parsers)
+            return await trio.to_thread.run_sync(parse_body, limiter=self._parser_limiter)
         finally:
             exchange.account.count_received(-len(body))
 
@@ -176,7 +178,8 @@ class Gateway:
         """Send a unary call's reply. A large one is rendered only as fast as the client reads, and is in
         memory just once."""
         with self._sending(exchange, route, len(call.reply or b"")):
-            data, call.reply = await contiguous(call.reply or b""), None
+            data = await contiguous(call.reply or b"")
+            call.reply = None
             if len(data) <= SLICE_BYTES:
                 await exchange.respond(200, render(route.reply.FromString(data)))
             else:
@@ -191,7 +194,7 @@ class Gateway:
             nursery.start_soon(self._end_on_shutdown, route)
             if call.identity is not None:
                 nursery.start_soon(_end_when_unauthorized, exchange, route)
-            async with self._slots:
+            async with self._call_slots:
                 if route.method.is_stream:
                     send = partial(self._send_result, exchange, route)
                     await call_stream(route, requests, call, exchange.account, send)

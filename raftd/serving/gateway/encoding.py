@@ -47,7 +47,7 @@ def parse(body: bytes, kind: type[Message], *, is_stream: bool = False) -> list[
                 raise errors.REQUEST_TOO_LARGE.status()
             value, end = _DECODER.raw_decode(text, position)
             # A message takes far more memory than its encoding, so only one exists at a time.
-            requests.append(_message(value, kind).SerializeToString())
+            requests.append(_message_from_json(value, kind).SerializeToString())
             position = _after_spaces(text, end)
     except (ValueError, TypeError, OverflowError, json_format.ParseError, RecursionError) as error:
         # json_format quotes the whole value, which may be megabytes long, or half of a surrogate pair.
@@ -78,10 +78,12 @@ _WRITERS: Final = _Writers()
 
 
 def _member_writer(field: Any) -> Callable[[Any], str]:
-    kind, name, write = GetMessageClass(field.containing_type), f'"{field.name}":', _value_writer(field)
+    kind = GetMessageClass(field.containing_type)
+    name = f'"{field.name}":'
+    write = _value_writer(field)
     if write is None:
         as_dict = partial(json_format.MessageToDict, preserving_proto_field_name=True)
-        return lambda value: compact(as_dict(kind(**{field.name: value})))[1:-1]
+        return lambda value: compact(as_dict(kind(**{field.name: value})))[1:-1]  # without the braces
     if hasattr(getattr(kind(), field.name), "append"):  # repeated
         return lambda values: f"{name}[{','.join(map(write, values))}]"
     if field.cpp_type in _LONG_TYPES:  # the most common types, so avoid a Python function call
@@ -109,16 +111,18 @@ def compact(value: object) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
-def _number(convert: Callable[[str], float], literal: str) -> float:
+def _parse_number(convert: Callable[[str], float], literal: str) -> float:
     if len(literal) > NUMBER_CHARACTERS_MAX:
         raise ValueError(f"a number has more than {NUMBER_CHARACTERS_MAX} characters")
     return convert(literal)
 
 
-_DECODER: Final = json.JSONDecoder(parse_int=partial(_number, int), parse_float=partial(_number, float))
+_DECODER: Final = json.JSONDecoder(
+    parse_int=partial(_parse_number, int), parse_float=partial(_parse_number, float)
+)
 
 
-def _message(value: Any, kind: type[Message]) -> Message:
+def _message_from_json(value: Any, kind: type[Message]) -> Message:
     if value is None:
         return kind()
     if not isinstance(value, dict):
@@ -138,32 +142,34 @@ def _fill(message: Message, members: dict[str, Any], depth: int) -> None:
     if depth > DEPTH_MAX:
         raise ValueError(f"objects are nested more than {DEPTH_MAX} levels deep")
     fields = _fields_by_json_name(message.DESCRIPTOR)
-    others: dict[str, Any] = {}
-    oneofs: set[str] = set()
+    for_json_format: dict[str, Any] = {}
+    used_oneofs: set[str] = set()
     for name, content in members.items():
         field = fields.get(name)
         if field is None or content is None:
             continue
         if (oneof := field.containing_oneof) is not None:
-            if oneof.name in oneofs:
+            if oneof.name in used_oneofs:
                 raise ValueError(f"{name}: only one field of {oneof.name} may be set")
-            oneofs.add(oneof.name)
+            used_oneofs.add(oneof.name)
         if field.type == FieldDescriptor.TYPE_BYTES and not field.is_repeated:
-            setattr(message, field.name, _decoded(name, content))
+            setattr(message, field.name, _base64_decoded(name, content))
         elif field.type == FieldDescriptor.TYPE_BYTES:
-            getattr(message, field.name).extend([_decoded(name, item) for item in _list(name, content)])
+            getattr(message, field.name).extend(
+                [_base64_decoded(name, item) for item in _checked_list(name, content)]
+            )
         elif field.message_type is not None and not field.message_type.GetOptions().map_entry:
             _fill_nested(getattr(message, field.name), field, content, depth + 1)
         else:
             _check_enum_names(field, content)
             _check_booleans(field, content)
-            others[name] = content
-    if others:
-        json_format.ParseDict(others, message, ignore_unknown_fields=True)
+            for_json_format[name] = content
+    if for_json_format:
+        json_format.ParseDict(for_json_format, message, ignore_unknown_fields=True)
 
 
 def _fill_nested(container: Any, field: Any, content: Any, depth: int) -> None:
-    objects = _list(field.name, content) if field.is_repeated else [content]
+    objects = _checked_list(field.name, content) if field.is_repeated else [content]
     for members in objects:
         if not isinstance(members, dict):
             raise ValueError(f"{field.name}: expected a JSON object")
@@ -178,7 +184,7 @@ def _fields_by_json_name(descriptor: Any) -> dict[str, Any]:
     return {name: field for field in descriptor.fields for name in (field.json_name, field.name)}
 
 
-def _list(name: str, content: Any) -> list[Any]:
+def _checked_list(name: str, content: Any) -> list[Any]:
     if not isinstance(content, list):
         raise ValueError(f"{name}: expected a list")
     return content
@@ -201,7 +207,7 @@ def _check_booleans(field: Any, content: Any) -> None:
         raise ValueError(f"{field.name}: expected no boolean")
 
 
-def _decoded(name: str, item: Any) -> bytes:
+def _base64_decoded(name: str, item: Any) -> bytes:
     """Decode base64 in the standard or the URL-safe alphabet, with or without padding."""
     if not isinstance(item, str):
         raise ValueError(f"{name}: expected a base64 string")

@@ -111,9 +111,9 @@ def run[C: Configuration](
             program, "python -O removes the checks that protect the data; run without it", EXIT_USAGE
         )
     try:
-        given = sys.argv[1:] if arguments is None else arguments
+        command_line = sys.argv[1:] if arguments is None else arguments
         version = f"{installed_version()}\n{installed_runtime()}"
-        load_configuration = partial(load, kind, program, version, about, given, environ)
+        load_configuration = partial(load, kind, program, version, about, command_line, environ)
         configuration = load_configuration()
     except Answered as answer:
         try:
@@ -130,15 +130,15 @@ def run[C: Configuration](
     gc.freeze()  # exempts everything imported so far from collection
     keep_freed_memory()
     _log_start(program, configuration)
-    known: dict[type[Exception], int] = {ConfigurationError: EXIT_USAGE, OSError: EXIT_FAILURE}
-    known.update(exit_statuses or {})
+    status_by_error: dict[type[Exception], int] = {ConfigurationError: EXIT_USAGE, OSError: EXIT_FAILURE}
+    status_by_error.update(exit_statuses or {})
     daemon = Daemon(environ)
     daemon.on_reload.append(partial(_reload, load_configuration, configuration))
     _install_fallback_handlers(daemon)
     try:
-        status = event_loop.run(_supervise, main, configuration, daemon, output)
+        status = event_loop.run(_run_main, main, configuration, daemon, output)
     except Exception as error:
-        status = _report_error(program, error, known, output, configuration)
+        status = _report_error(program, error, status_by_error, output, configuration)
     if daemon.shutdown_requested.is_set():
         # Interpreter shutdown resets Python signal handlers to the default, but leaves SIG_IGN in place.
         for number in _STOP_SIGNALS:
@@ -189,14 +189,17 @@ def _install_fallback_handlers(daemon: Daemon) -> None:
         signal.signal(number, signal.SIG_IGN)
 
 
-async def _supervise(
+async def _run_main(
     main: Callable[[Any, Daemon], Awaitable[int]], configuration: Any, daemon: Daemon, output: LogOutput
 ) -> int:
-    status, scope = EXIT_FAILURE, daemon.scope
+    status = EXIT_FAILURE
+    scope = daemon.scope
     async with trio.open_nursery() as nursery:
         # Outside the scope, so that signals are still handled if the cancelled program hangs.
-        await nursery.start(_receive, _STOP_SIGNALS, partial(_handle_stop_signals, daemon, scope, output))
-        await nursery.start(_receive, (signal.SIGHUP,), partial(_handle_reload_signals, daemon))
+        await nursery.start(
+            _receive_signals, _STOP_SIGNALS, partial(_handle_stop_signals, daemon, scope, output)
+        )
+        await nursery.start(_receive_signals, (signal.SIGHUP,), partial(_handle_reload_signals, daemon))
         ping_watchdog = partial(daemon.ping_watchdog, lambda: daemon.why_not_alive())
         start_supervised(nursery, ping_watchdog, daemon.retry_unsent, adapt_time_slices, loop_monitor.run)
         with scope:
@@ -210,7 +213,7 @@ async def _supervise(
     return status
 
 
-async def _receive(
+async def _receive_signals(
     numbers: Sequence[int],
     handle: Callable[[AsyncIterator[int]], Awaitable[None]],
     *,
@@ -261,18 +264,24 @@ async def _reload(load_configuration: Callable[[], Configuration], running: Conf
         structlog.get_logger().error("not reloaded", reason=str(error))
         return
     set_level(configuration.log_level)
-    now, then = changed(configuration), changed(running)
-    waiting = sorted(flag for flag in now.keys() | then.keys() if now.get(flag) != then.get(flag))
-    waiting = [flag for flag in waiting if flag != "log-level"]
+    new_options, running_options = changed(configuration), changed(running)
+    changed_flags = sorted(
+        flag
+        for flag in new_options.keys() | running_options.keys()
+        if new_options.get(flag) != running_options.get(flag)
+    )
+    changed_flags = [flag for flag in changed_flags if flag != "log-level"]
     structlog.get_logger().info(
-        "reloaded", log_level=configuration.log_level, **({"waits_for_restart": waiting} if waiting else {})
+        "reloaded",
+        log_level=configuration.log_level,
+        **({"waits_for_restart": changed_flags} if changed_flags else {}),
     )
 
 
-def _leaves(error: BaseException) -> Iterator[BaseException]:
+def _leaf_errors(error: BaseException) -> Iterator[BaseException]:
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from _leaves(inner)
+            yield from _leaf_errors(inner)
     else:
         yield error
 
@@ -280,20 +289,22 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
 def _report_error(
     program: str,
     error: Exception,
-    known: Mapping[type[Exception], int],
+    status_by_error: Mapping[type[Exception], int],
     output: LogOutput,
     configuration: Configuration,
 ) -> int:
     """Print one line per expected error, and return the highest of their exit statuses. An unexpected error
     is logged with its traceback."""
     statuses = []
-    for leaf in _leaves(error):
-        kinds = [kind for kind in type(leaf).__mro__ if kind in known]
+    for leaf in _leaf_errors(error):
+        kinds = [kind for kind in type(leaf).__mro__ if kind in status_by_error]
         if not kinds:
             structlog.get_logger().critical("unexpected error", exc_info=error)
             return _print_error(program, f"unexpected {type(leaf).__name__}: {leaf}", EXIT_FAILURE, output)
         problems = _problems_in(leaf, configuration)
-        statuses += [_print_error(program, problem, known[kinds[0]], output) for problem in problems]
+        statuses += [
+            _print_error(program, problem, status_by_error[kinds[0]], output) for problem in problems
+        ]
     return max(statuses)
 
 

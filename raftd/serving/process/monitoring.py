@@ -83,7 +83,7 @@ class Monitoring:
         self._alarms = alarms
         self._pages = pages or {}
         self._in_flight = 0
-        self._rendering = trio.CapacityLimiter(1)
+        self._render_limiter = trio.CapacityLimiter(1)
         self._lag = Histogram()
         self._health_successes = self._health_failures = 0
         self._check_results: Counter[tuple[str, str, str]] = Counter()
@@ -98,7 +98,7 @@ class Monitoring:
         """Serve on each "host:port" or URL until cancelled; `task_status` receives the bound addresses. An
         https URL has the TLS and access control of `guard`. The program's own pages are served on loopback
         only. Raises AddressInUse or CannotListen."""
-        bound = []
+        bound_addresses = []
         async with trio.open_nursery() as nursery:
             for url in addresses:
                 scheme, _, address = url.rpartition("://")
@@ -107,16 +107,16 @@ class Monitoring:
                 pages, hosts = (self._pages, self._hosts) if is_loopback(host) else ({}, ("*",))
                 application = partial(self._respond, pages, hosts)
                 if scheme == "https":
-                    secured = partial(serve, application=application, guard=guard, grace_s=0.0)
+                    serve_with_tls = partial(serve, application=application, guard=guard, grace_s=0.0)
                     (port,) = await nursery.start(
-                        partial(secured, priority=Priority.OPERATIONS), [address], []
+                        partial(serve_with_tls, priority=Priority.OPERATIONS), [address], []
                     )
                 else:
                     port = await nursery.start(
                         serve_http, application, address, trio.sleep_forever, 0.0, Priority.OPERATIONS
                     )
-                bound.append(f"{host}:{port}")
-            task_status.started(bound)
+                bound_addresses.append(f"{host}:{port}")
+            task_status.started(bound_addresses)
 
     async def watch_lag(self) -> None:
         """Measure the event loop's lag for /metrics, until cancelled."""
@@ -147,15 +147,17 @@ class Monitoring:
             alarms.extend(name for name in raised if name not in parameters.get("exclude", ()))
             return ""
 
-        failures = await _failures({"alarms": read_alarms, **checks})
+        failures = await _run_checks({"alarms": read_alarms, **checks})
         if alarms:
             reason = f"ALARM {alarms[0]}"
         elif any(map(NO_LEADER.matches, failures.values())):
             reason = "RAFT NO LEADER"
         else:
-            reason = "; ".join(f"{name}: {why.text}" for name, why in failures.items())
-        self._health_successes += not reason
-        self._health_failures += bool(reason)
+            reason = "; ".join(f"{name}: {failure.text}" for name, failure in failures.items())
+        if reason:
+            self._health_failures += 1
+        else:
+            self._health_successes += 1
         body = compact({"health": "false" if reason else "true", "reason": reason})
         return 503 if reason else 200, body
 
@@ -194,21 +196,27 @@ class Monitoring:
             return 503, _TEXT, b"too many requests\n"
         if page is not None:
             return await _render(page)
-        kind, *name = scope["path"].removeprefix("/").split("/", 1)
-        parameters = scope["query_string"]
-        if kind == "metrics" and not name:
+        path = scope["path"].removeprefix("/")
+        if path == "metrics":
             return await self._metrics(scope)
-        if kind == "health" and not name:
-            status, text = await self.health(parameters)
+        if path == "health":
+            status, text = await self.health(scope["query_string"])
             return status, "application/json", text.encode()
+        return await self._answer_checks(scope, path)
+
+    async def _answer_checks(self, scope: Scope, path: str) -> tuple[int, str, bytes]:
+        """Answer /livez or /readyz, or one of their checks. Any other path is not found."""
+        kind, slash, name = path.partition("/")
+        is_single_check = bool(slash)
+        query = scope["query_string"]
         checks = self._checks.get(kind, {})
-        if name:
-            checks = {name[0]: checks[name[0]]} if name[0] in checks else {}
+        if is_single_check:
+            checks = {name: checks[name]} if name in checks else {}
         if not checks:
             return 404, _TEXT, f"{not_found_text(scope['path'])}\n".encode()
-        excluded = () if name else parse_qs(parameters.decode("latin-1")).get("exclude", ())
+        excluded = () if is_single_check else parse_qs(query.decode("latin-1")).get("exclude", ())
         checks = {check_name: check for check_name, check in checks.items() if check_name not in excluded}
-        failures = await _failures(checks)
+        failures = await _run_checks(checks)
         self._check_results.update(
             (kind, check_name, "error" if check_name in failures else "success") for check_name in checks
         )
@@ -220,13 +228,13 @@ class Monitoring:
         ]
         if failures:
             return 503, _TEXT, "\n".join([*lines, ""]).encode()
-        return 200, _TEXT, "\n".join([*(lines if b"verbose" in parameters else []), "ok", ""]).encode()
+        return 200, _TEXT, "\n".join([*(lines if b"verbose" in query else []), "ok", ""]).encode()
 
     async def _metrics(self, scope: Scope) -> tuple[int, str, bytes]:
         accept = next((value.decode("latin-1") for name, value in scope["headers"] if name == b"accept"), "")
         families = [*self._collect(), *self._own_metrics()]
         body, content_type = await trio.to_thread.run_sync(
-            lambda: rendered([*families, *self._collect_in_thread()], accept), limiter=self._rendering
+            lambda: rendered([*families, *self._collect_in_thread()], accept), limiter=self._render_limiter
         )
         return 200, content_type, body
 
@@ -252,19 +260,19 @@ async def _render(page: Page) -> tuple[int, str, bytes]:
         return 503, _TEXT, f"{unavailable.text}\n".encode()
 
 
-async def _failures(checks: Mapping[str, Check]) -> dict[str, Status]:
+async def _run_checks(checks: Mapping[str, Check]) -> dict[str, Status]:
     """Run the checks concurrently, and return the reasons of those that fail, in their original order."""
-    found: dict[str, Status] = {}
+    results: dict[str, Status] = {}
 
     async def run(name: str, check: Check) -> None:
-        found[name] = Status(UNAVAILABLE, f"no answer within {CHECK_TIMEOUT_S:g} s")
+        results[name] = Status(UNAVAILABLE, f"no answer within {CHECK_TIMEOUT_S:g} s")
         with trio.move_on_after(CHECK_TIMEOUT_S):
             try:
-                found[name] = Status(UNAVAILABLE, await check())
+                results[name] = Status(UNAVAILABLE, await check())
             except Status as status:
-                found[name] = status
+                results[name] = status
 
     async with trio.open_nursery() as nursery:
         for name, check in checks.items():
             nursery.start_soon(run, name, check)
-    return {name: found[name] for name in checks if found[name].text}
+    return {name: results[name] for name in checks if results[name].text}

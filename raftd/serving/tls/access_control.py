@@ -56,7 +56,7 @@ _LONG_AGO: Final = datetime.fromtimestamp(0, UTC)
 _ANY_CLIENT: Final = Identity("", Role.ETCD_CLIENT, "")
 
 
-_UNTRUSTED: Final = "its CA may no longer be trusted; reconnect"
+_UNTRUSTED_TEXT: Final = "its CA may no longer be trusted; reconnect"
 
 
 class VerifiedCertificate(bytes):
@@ -71,7 +71,7 @@ class VerifiedCertificate(bytes):
 
 
 @dataclass(frozen=True, slots=True)
-class _Certificate:
+class _ParsedCertificate:
     """A parsed certificate. If `identity` is None, `problem` says why."""
 
     identity: Identity | None
@@ -105,21 +105,21 @@ class Guard:
         networks: Networks = (),
     ) -> None:
         self.certificates = certificates
-        own = None if certificates is None else certificates.material
-        self._needs_identity = own is not None and own.identity is not None
-        self._needs_certificates = own is not None and own.credentials.ca_bundle is not None
+        own_material = None if certificates is None else certificates.material
+        self._needs_identity = own_material is not None and own_material.identity is not None
+        self._needs_certificates = own_material is not None and own_material.credentials.ca_bundle is not None
         names_users = names_users or self._needs_identity
         self._peer_rules = None if self._needs_identity else peer_rules
-        unnamed = Role.ETCD_CLIENT if self._peer_rules is None else Role.NODE
-        read = partial(
-            _read,
+        role_without_identity = Role.ETCD_CLIENT if self._peer_rules is None else Role.NODE
+        parse = partial(
+            _parse,
             needs_identity=self._needs_identity,
             # A CA that writes URIs may not restrict common names.
-            needs_uri=own is not None and own.has_identity_uri,
+            needs_uri=own_material is not None and own_material.has_identity_uri,
             names_users=names_users,
-            unnamed=unnamed,
+            role_without_identity=role_without_identity,
         )
-        self._read = lru_cache(CACHE_ENTRIES)(read)
+        self._parsed = lru_cache(CACHE_ENTRIES)(parse)
         self._cluster = cluster
         self._networks = networks
         self.has_users: Callable[[], bool] = lambda: False
@@ -151,7 +151,8 @@ class Guard:
     def admit(self, path: str, certificate: bytes, metadata: Metadata) -> Identity | None:
         """Check a call, and return the identity that it is made for; None in plaintext and for a member
         without one. `certificate` is the caller's, in PEM. Raises Status."""
-        claimed, user = None, ""
+        claimed = None
+        user = ""
         for key, value in metadata:  # a generator would take a microsecond longer
             if key == IDENTITY_METADATA:
                 claimed = value
@@ -176,13 +177,13 @@ class Guard:
         """Return why a new connection from `host` breaks the `peer_rules`; empty if it does not."""
         if self._peer_rules is None:
             return ""
-        return self._read(certificate).problem or await self._peer_rules.rejection_reason(certificate, host)
+        return self._parsed(certificate).problem or await self._peer_rules.rejection_reason(certificate, host)
 
     def why_not(self, certificate: bytes) -> str:
         """Return why a certificate that was admitted is no longer valid; empty if it still is."""
         if self.certificates is None or not self._needs_certificates:
             return ""
-        return self._rejection_reason(certificate, self._read(certificate), self.certificates)
+        return self._rejection_reason(certificate, self._parsed(certificate), self.certificates)
 
     def verified(self, certificate: bytes, credentials: TlsCredentials) -> bytes:
         """Return what stands for a connection's certificate in the other methods, after a handshake with
@@ -198,22 +199,25 @@ class Guard:
 
     def identity_in(self, certificate: bytes) -> Identity | None:
         """Return the identity in a certificate that TLS has verified, whether or not it is admitted."""
-        return self._read(certificate).identity if certificate else None
+        return self._parsed(certificate).identity if certificate else None
 
     def expires_soon(self, certificate: bytes) -> bool:
         """True if an admitted certificate is still valid, but only for a few more seconds."""
         if self.certificates is None or not self._needs_certificates:
             return False
         now = min(datetime.now(UTC), self.certificates.steady_time.now())
-        return 0 <= (self._read(certificate).not_after - now).total_seconds() < RECONNECT_BEFORE_EXPIRY_S
+        return 0 <= (self._parsed(certificate).not_after - now).total_seconds() < RECONNECT_BEFORE_EXPIRY_S
 
-    def _rejection_reason(self, certificate: bytes, held: _Certificate, own: Certificates) -> str:
-        reason = held.problem or validity_error(held.not_before, held.not_after, datetime.now(UTC))
-        if reason and not held.problem:
-            reason = validity_error(held.not_before, held.not_after, own.steady_time.now())
-        if not reason and _is_revoked(held, own):
+    def _rejection_reason(
+        self, certificate: bytes, parsed: _ParsedCertificate, own_certificates: Certificates
+    ) -> str:
+        reason = parsed.problem or validity_error(parsed.not_before, parsed.not_after, datetime.now(UTC))
+        if reason and not parsed.problem:
+            # Only the validity period is at fault, and the wall clock may have jumped: ask the steady one.
+            reason = validity_error(parsed.not_before, parsed.not_after, own_certificates.steady_time.now())
+        if not reason and _is_revoked(parsed, own_certificates):
             return "it has been revoked"
-        return reason or (_UNTRUSTED if self.has_lost_trust(certificate) else "")
+        return reason or (_UNTRUSTED_TEXT if self.has_lost_trust(certificate) else "")
 
     def expelled(self, path: str, certificate: bytes, reason: str) -> Status:
         """Log the refusal of a stream's certificate, which was valid earlier, and return the status to end it
@@ -230,19 +234,19 @@ class Guard:
         """Count and log a client at `peer` whose certificate or TLS handshake was rejected."""
         self._refusals.report("TLS handshake failed", listener=self._listener, peer=peer, reason=reason)
 
-    def _verified_identity(self, path: str, certificate: bytes, own: Certificates) -> Identity:
-        held = self._read(certificate)
-        identity = held.identity
-        if reason := self._rejection_reason(certificate, held, own):
+    def _verified_identity(self, path: str, certificate: bytes, own_certificates: Certificates) -> Identity:
+        parsed = self._parsed(certificate)
+        identity = parsed.identity
+        if reason := self._rejection_reason(certificate, parsed, own_certificates):
             raise self._refuse_certificate(path, reason, certificate)
         assert identity is not None, "or it has a problem"
-        me = own.material.identity
-        cluster = self._cluster if me is None else me.cluster
+        own_identity = own_certificates.material.identity
+        cluster = self._cluster if own_identity is None else own_identity.cluster
         if identity.cluster != cluster and cluster and identity.cluster:
             raise self._refuse_certificate(path, f"it is for another cluster, not {cluster}", certificate)
         if identity.role not in self._roles:
-            wanted = ", ".join(sorted(self._roles))
-            raise self._refuse_certificate(path, f"wrong role, allowed here: {wanted}", certificate)
+            allowed_roles = ", ".join(sorted(self._roles))
+            raise self._refuse_certificate(path, f"wrong role, allowed here: {allowed_roles}", certificate)
         return identity
 
     def _forwarded_identity(self, path: str, caller: Identity, claimed: str | bytes, user: str) -> Identity:
@@ -264,11 +268,11 @@ class Guard:
         return errors.PERMISSION_DENIED_ERROR.not_done()
 
     def _refuse_certificate(self, path: str, problem: str, certificate: bytes) -> Status:
-        held = self._read(certificate)
-        self._report(path, f"certificate: {problem}", held.identity)
+        parsed = self._parsed(certificate)
+        self._report(path, f"certificate: {problem}", parsed.identity)
         if self.has_lost_trust(certificate):  # a new handshake decides, so clients should retry
             return Status(errors.UNAVAILABLE, f"the certificate: {problem}", Outcome.NOT_DONE)
-        is_revoked = self.certificates is not None and _is_revoked(held, self.certificates)
+        is_revoked = self.certificates is not None and _is_revoked(parsed, self.certificates)
         reason = Reason.CERTIFICATE_REVOKED if is_revoked else Reason.CERTIFICATE_REFUSED
         return Status(errors.UNAUTHENTICATED, f"the certificate: {problem}", Outcome.NOT_DONE, reason=reason)
 
@@ -282,18 +286,20 @@ class Guard:
 _is_still_trusted: Final = lru_cache(CACHE_ENTRIES)(is_still_trusted)
 
 
-def _is_revoked(held: _Certificate, own: Certificates) -> bool:
-    return held.serial in own.material.revocations.serials
+def _is_revoked(parsed: _ParsedCertificate, own_certificates: Certificates) -> bool:
+    return parsed.serial in own_certificates.material.revocations.serials
 
 
-def _read(
-    pem: bytes, *, needs_identity: bool, needs_uri: bool, names_users: bool, unnamed: Role
-) -> _Certificate:
+def _parse(
+    pem: bytes, *, needs_identity: bool, needs_uri: bool, names_users: bool, role_without_identity: Role
+) -> _ParsedCertificate:
     try:
         certificate = parse_certificate(pem)
         _ = certificate.subject, certificate.issuer, certificate.extensions
     except PARSE_ERRORS as error:  # OpenSSL has accepted it, but its parser is more lenient
-        return _Certificate(None, f"it is malformed ({error}); reissue it", (b"", 0), _LONG_AGO, _LONG_AGO)
+        return _ParsedCertificate(
+            None, f"it is malformed ({error}); reissue it", (b"", 0), _LONG_AGO, _LONG_AGO
+        )
     identity, problem = None, ""
     try:
         identity = identity_of(certificate, needs_uri=needs_uri)
@@ -301,11 +307,11 @@ def _read(
         if needs_identity or not isinstance(error, NoIdentity):
             problem = str(error)
         else:
-            identity = Identity("", unnamed, common_name_of(certificate))
+            identity = Identity("", role_without_identity, common_name_of(certificate))
     # A proxy or a node is never a user, whatever its common name.
     if identity is not None and identity.role in CLIENT_ROLES and names_users:
         identity = replace(identity, user=common_name_of(certificate))
-    return _Certificate(
+    return _ParsedCertificate(
         identity,
         problem,
         serial_of(certificate),

@@ -75,7 +75,7 @@ class ServedConnection:
     def __init__(
         self,
         port: Port,
-        connected: Socket,
+        socket: Socket,
         peer: str,
         certificate: bytes,
         on_close: Callable[[ServedConnection], None],
@@ -93,13 +93,16 @@ class ServedConnection:
             has_pages=port.application is not None,
         )
         self._http2.held_bytes_max = min(self._http2.held_bytes_max, budgets.BUFFER_BYTES)
-        self._socket = connected
-        self._output = Output(self._http2, connected, self._account.count_unsent)
+        self._socket = socket
+        self._output = Output(self._http2, socket, self._account.count_unsent)
         self.received_bytes = 0
-        self._unary_calls = 0
+        self._open_unary_calls = 0
         self._last_request: Request | None = None
         self._routes = port.routes
-        self._is_leaving = self._is_moving = False
+        self._is_leaving = False
+        """True after `send_goaway`: the connection closes when its calls have ended."""
+        self._is_moving = False
+        """True after `ask_to_move`."""
         self._is_paused = False
         """True while reading is paused because the client is not reading (backpressure)."""
         self._interval_began = self._pinged_at = current_time()
@@ -168,29 +171,32 @@ class ServedConnection:
                 self._socket.read_by(self.on_data)
 
     def drop_stalled(self, stall_s: float, status: Status) -> bool:
-        now, outgoing = awake_time(), self._http2.outgoing
+        """End the responses that have made no progress for `stall_s`. Return True if there were any."""
+        now = awake_time()
+        outgoing = self._http2.outgoing
         # While a slow link drains, the client cannot be expected to open its windows.
         is_link_idle = now - self._socket.progress_at() >= stall_s
         if is_link_idle and self._output.unsent_bytes:
             self.close()  # frames cannot be taken back
             return True
         outgoing.waiting_since = min(outgoing.waiting_since, now)
-        stalled = []
+        stalled_streams = []
         for stream in self._http2.streams.values():
             if stream.unsent_bytes:
                 stream.waiting_since = min(stream.waiting_since, now)
-                since = outgoing.waiting_since if stream.window > 0 else stream.waiting_since
-                if is_link_idle and now - since >= stall_s:
-                    stalled.append(stream)
-        for stream in stalled:
+                # A stream whose own window is open waits for the connection's.
+                waiting_since = outgoing.waiting_since if stream.window > 0 else stream.waiting_since
+                if is_link_idle and now - waiting_since >= stall_s:
+                    stalled_streams.append(stream)
+        for stream in stalled_streams:
             outgoing.drop(stream)
             if stream.call is None or not stream.call.is_page:
                 # The reply may be a write's, and stock clients take any other code for a rejection.
-                self._end(stream, Status(UNAVAILABLE, status.text, Outcome.UNKNOWN))
+                self._end_stream(stream, Status(UNAVAILABLE, status.text, Outcome.UNKNOWN))
             self._http2.reset(stream, ErrorCode.CANCEL)  # no effect if the stream has ended
             self._cancel_call(stream)
         self._output.send()
-        return bool(stalled)
+        return bool(stalled_streams)
 
     def evict(self) -> None:
         self._http2.leave(text="this client exceeds its share of the limit on open connections")
@@ -201,14 +207,15 @@ class ServedConnection:
 
         An unanswered ping alone disconnects no idle client, because many clients read only during a call.
         """
-        now, is_silent = awake_time(), self.received_bytes == self._checked_bytes
+        now = awake_time()
+        is_silent = self.received_bytes == self._checked_bytes
         self._checked_bytes = self.received_bytes
         # The ping may wait behind a backlog of output.
         self._alive_at = max(self._alive_at, self._socket.progress_at()) if is_silent else now
         silent_s = now - self._alive_at
-        if (silent_s >= budgets.STALL_S and self._is_awaited()) or (
-            silent_s >= SILENT_WITH_CALLS_S and self.has_calls
-        ):
+        has_stalled = silent_s >= budgets.STALL_S and self._is_waiting_for_client()
+        seems_dead = silent_s >= SILENT_WITH_CALLS_S and self.has_calls
+        if has_stalled or seems_dead:
             self.close()
             return
         if self._is_moving and not (self.has_calls or self._is_leaving):
@@ -219,7 +226,7 @@ class ServedConnection:
         self._is_pinged = is_silent
         self._output.send()
 
-    def _is_awaited(self) -> bool:
+    def _is_waiting_for_client(self) -> bool:
         """True if the client owes the rest of a request, or has been asked to leave."""
         calls: list[ServedCall | None] = [stream.call for stream in self._http2.streams.values()]
         is_incomplete = any(call is not None and not call.has_begun for call in calls)
@@ -244,7 +251,7 @@ class ServedConnection:
         for event in self._http2.receive(data):
             kind = type(event)
             if isinstance(event, Requested):
-                self._begin(event)
+                self._on_request(event)
             elif isinstance(event, Received):
                 self._on_messages(event.stream, event.messages, event.ended)
             elif kind is Writable:
@@ -255,7 +262,7 @@ class ServedConnection:
                 self._refuse(event.stream, event.status)
             elif kind is Ponged and self._is_leaving:
                 self._http2.take_no_more()
-                self._finish_if_idle()
+                self._end_output_if_idle()
             elif kind is Broken:
                 self.port.on_refused(f"not HTTP/2: {event.text}", self.peer)
         # The client's own ping may be queued behind its long message, perhaps in a middlebox. Pinging the
@@ -265,18 +272,21 @@ class ServedConnection:
             self._http2.ping()
         self._output.send()
 
-    def _begin(self, event: Requested) -> None:
+    def _on_request(self, event: Requested) -> None:
         stream, request, port = event.stream, event.request, self.port
         if self._last_request is None and PROXY_METADATA in dict(request.metadata):
             self._routes = port.routes_of_proxies
         self._last_request = request
         if request.http_status:
-            self._begin_page(stream, request)
+            self._on_page_request(stream, request)
             return
         route = self._routes.get(request.path)
         if route is None:
-            text, details = port.not_found_text(request.path), {"method": request.path}
-            self._end(stream, Status(UNIMPLEMENTED, text, reason=Reason.METHOD_NOT_FOUND, details=details))
+            text = port.not_found_text(request.path)
+            details = {"method": request.path}
+            self._end_stream(
+                stream, Status(UNIMPLEMENTED, text, reason=Reason.METHOD_NOT_FOUND, details=details)
+            )
             return
         route.calls.started += 1
         if request.api_version and route.calls is not port.uncounted:
@@ -292,19 +302,19 @@ class ServedConnection:
         except Status as refused:
             route.calls.ended[refused.code] += 1
             self._account.on_refused(call, refused)
-            self._end(stream, refused)
+            self._end_stream(stream, refused)
             return
         if event.timeout is not None and (timeout_s := grpc.parse_timeout(event.timeout)) is not None:
             call.deadline = current_time() + timeout_s
         stream.call = call
         if not route.method.is_stream:
-            self._unary_calls += 1
+            self._open_unary_calls += 1
             return
         call.carry(self, stream)
         if route.method.client_streaming:
-            self._open(call)
+            self._begin_call(call)
 
-    def _begin_page(self, stream: Stream, request: Request) -> None:
+    def _on_page_request(self, stream: Stream, request: Request) -> None:
         application = self.port.application
         assert application is not None, "without one it was refused"
         if self.port.refuses_all:
@@ -321,8 +331,8 @@ class ServedConnection:
         stream.call = call = ServedCall(self, route, stream, ())
         call.is_page = True
         call.carry(self, stream)
-        self._unary_calls += 1
-        self._open(call)
+        self._open_unary_calls += 1
+        self._begin_call(call)
 
     def _on_messages(self, stream: Stream, messages: list[bytes], ended: bool) -> None:
         call: ServedCall | None = stream.call
@@ -340,9 +350,9 @@ class ServedConnection:
             self._refuse(stream, Status(INTERNAL, "this method accepts only one message"))
             return
         if ended and call.request is not None and not call.has_begun:
-            self._open(call)
+            self._begin_call(call)
 
-    def _open(self, call: ServedCall) -> None:
+    def _begin_call(self, call: ServedCall) -> None:
         call.has_begun = True
         call.log_failure = self.port.log_failure
         self.port.calls.in_flight.add(call)
@@ -365,19 +375,19 @@ class ServedConnection:
         call.route.calls.ended[OK if call.status is None else call.status.code] += 1
         call.run_at_end()
         if not call.method.is_stream:
-            self._unary_calls -= 1
+            self._open_unary_calls -= 1
         if call.is_page:
             self._http2.reset(stream, ErrorCode.CANCEL)  # no effect if it ended normally
-            self._output.send_soon(alone=not self._unary_calls)
+            self._output.send_soon(alone=not self._open_unary_calls)
         elif stream.id in self._http2.streams:
             if call.status is not None:
-                self._end(stream, call.status)
+                self._end_stream(stream, call.status)
             elif call.reply is None:
-                self._end(stream, Status(OK, ""))
+                self._end_stream(stream, Status(OK, ""))
             else:
                 call.route.calls.sent += 1
                 self._http2.reply(stream, call.reply)
-            self._output.send_soon(alone=not self._unary_calls)
+            self._output.send_soon(alone=not self._open_unary_calls)
         if call.is_carried:
             call.on_closed()
         else:
@@ -385,12 +395,12 @@ class ServedConnection:
             # collection.
             stream.call = call.reply = None
         if self._is_leaving:
-            self._finish_if_idle()
+            self._end_output_if_idle()
 
-    def _end(self, stream: Stream, status: Status) -> None:
-        block = grpc.trailers if stream.is_answered else grpc.refusal
+    def _end_stream(self, stream: Stream, status: Status) -> None:
+        header_block = grpc.trailers if stream.is_answered else grpc.refusal
         text = status.text.encode()[:STATUS_TEXT_BYTES].decode("utf-8", "ignore")
-        self._http2.end(stream, block(status.code, text, trailers_of(status)))
+        self._http2.end(stream, header_block(status.code, text, trailers_of(status)))
 
     # For `StreamMessages`.
 
@@ -405,7 +415,7 @@ class ServedConnection:
 
     def on_taken(self, stream: Stream, size: int) -> None:
         self._http2.taken(stream, size)
-        self._output.send_soon(alone=not self._unary_calls)
+        self._output.send_soon(alone=not self._open_unary_calls)
 
     def on_writable(self) -> None:
         """Called when the socket accepts more data."""
@@ -454,7 +464,7 @@ class ServedConnection:
             if call is not None and call.has_begun and (ends_all or call.method.is_open_ended):
                 call.end(Status(UNAVAILABLE, "the client's certificate is about to expire: reconnect"))
 
-    def _finish_if_idle(self) -> None:
+    def _end_output_if_idle(self) -> None:
         if not self._http2.streams:
             self._output.end()  # the last replies may wait for the end of this turn
 
@@ -463,9 +473,9 @@ class ServedConnection:
         if call is not None and call.has_begun:
             call.end(status)
         else:
-            self._end(stream, status)
+            self._end_stream(stream, status)
             if call is not None:
-                self._drop(call, status.code)
+                self._count_unstarted(call, status.code)
 
     def _cancel_call(self, stream: Stream) -> None:
         """Cancel the call of a stream that the client has reset or lost."""
@@ -477,13 +487,13 @@ class ServedConnection:
                 call.on_closed()
             call.end(client_left())
         else:
-            self._drop(call, CANCELLED)
+            self._count_unstarted(call, CANCELLED)
 
-    def _drop(self, call: ServedCall, code: int) -> None:
+    def _count_unstarted(self, call: ServedCall, code: int) -> None:
         """Count a call that ends before it has started."""
         call.route.calls.ended[code] += 1
         if not call.route.method.is_stream:
-            self._unary_calls -= 1
+            self._open_unary_calls -= 1
 
 
 def _notify_writable(stream: Stream) -> None:

@@ -63,10 +63,10 @@ async def _listen_on_all(
     """Return the port of each address. Add to `listeners`, which the caller must close even if it fails."""
     ports = [0] * len(addresses)
     # 0.0.0.0 goes last: it takes IPv6 only if no other address of the same port does.
-    for number in sorted(range(len(addresses)), key=lambda number: addresses[number].startswith("0.0.0.0:")):
-        opened = await listen(addresses[number], priority, admission.evict_connections)
-        listeners += opened
-        ports[number] = opened[0].port
+    for index in sorted(range(len(addresses)), key=lambda index: addresses[index].startswith("0.0.0.0:")):
+        new_listeners = await listen(addresses[index], priority, admission.evict_connections)
+        listeners += new_listeners
+        ports[index] = new_listeners[0].port
     return ports
 
 
@@ -135,12 +135,12 @@ class GrpcServer:
         self._balancer = balancer or Balancer()
         self._port = port
         self._serves_http2 = serves_http2
-        self._numbers = itertools.count(1)
+        self._unix_client_numbers = itertools.count(1)
         self.connections: set[ServedConnection] = set()
-        self._web_connections: dict[Http1Connection, bytes] = {}
+        self._http1_connections: dict[Http1Connection, bytes] = {}
         """The HTTP/1.1 connections, each with its client's certificate."""
-        self._silent: set[Timeout] = set()
-        """One scope for each connection that has not sent anything yet. Browsers open such connections in
+        self._opening_timeouts: set[Timeout] = set()
+        """One timeout for each connection that has not sent anything yet. Browsers open such connections in
         advance."""
 
     async def run(
@@ -169,47 +169,51 @@ class GrpcServer:
         try:
             is_unix = accepted.socket.family == socket.AF_UNIX
             # A Unix socket's client has no address, so its connection is numbered.
-            host, port = ("localhost", next(self._numbers)) if is_unix else accepted.socket.getpeername()[:2]
-            connected = detach_socket(accepted, budgets.STALL_S)
+            host, port = (
+                ("localhost", next(self._unix_client_numbers))
+                if is_unix
+                else accepted.socket.getpeername()[:2]
+            )
+            raw_socket = detach_socket(accepted, budgets.STALL_S)
         except OSError:
             return  # reset before it was served
         if not is_unix and self._port.guard is not None and not self._port.guard.admits_address(host):
-            connected.close()
+            raw_socket.close()
             return
         peer = f"unix:{host}:{port}" if is_unix else _peer_at(host, port)
         is_balanced = not is_unix and self._balancer.is_at(host)
         # Shielded, so that requests in flight are still answered when the server stops.
-        with trio.CancelScope(shield=True), Timeout(SLOW_INTERVAL_S) as opening:
-            self._silent.add(opening)
+        with trio.CancelScope(shield=True), Timeout(SLOW_INTERVAL_S) as opening_timeout:
+            self._opening_timeouts.add(opening_timeout)
             is_served = False
             try:
                 if is_balanced:
-                    peer = await self._balanced_peer(connected, peer)
+                    peer = await self._balanced_peer(raw_socket, peer)
                 certificate, tls = b"", None
                 if self._port.guard is not None and self._port.guard.certificates is not None:
                     credentials = self._port.guard.certificates.material.credentials
                     tls = TlsSession(server_context(credentials, self._serves_http2))
-                    await self._accept_tls(connected, tls, peer)
+                    await self._accept_tls(raw_socket, tls, peer)
                     certificate = self._port.guard.verified(tls.peer_certificate(), credentials)
                     if reason := await self._port.guard.peer_rejection_reason(certificate, host):
                         self._port.on_handshake_failed(f"certificate: {reason}", peer)
                         return
-                await self._serve_protocol(connected, tls, peer, certificate, opening, is_balanced)
+                await self._serve_protocol(raw_socket, tls, peer, certificate, opening_timeout, is_balanced)
                 is_served = True
             except ssl.SSLError as error:
                 self._port.on_handshake_failed(explained(error), peer)
-                await linger(connected)  # the client needs the alert to tell its user why
+                await linger(raw_socket)  # the client needs the alert to tell its user why
             except OSError:
                 pass  # the client has disconnected
             finally:
-                self._silent.discard(opening)
+                self._opening_timeouts.discard(opening_timeout)
                 if not is_served:
-                    connected.close()
+                    raw_socket.close()
 
-    async def _balanced_peer(self, connected: socket.socket, balancer: str) -> str:
+    async def _balanced_peer(self, raw_socket: socket.socket, balancer: str) -> str:
         """Return the peer that a balancer's connection stands for. Raises OSError, also for a refusal."""
         try:
-            client = await read_header(connected)
+            client = await read_header(raw_socket)
         except ValueError as error:
             self._port.on_refused(str(error), balancer)
             raise ConnectionResetError from None
@@ -219,103 +223,110 @@ class GrpcServer:
             raise ConnectionResetError
         return _peer_at(client[0], client[1])
 
-    async def _accept_tls(self, connected: socket.socket, tls: TlsSession, peer: str) -> None:
+    async def _accept_tls(self, raw_socket: socket.socket, tls: TlsSession, peer: str) -> None:
         """Do the handshake. Raises OSError."""
-        await trio.lowlevel.wait_readable(connected)
-        first = connected.recv(PREFIX_BYTES, socket.MSG_PEEK)
-        if not first:
+        await trio.lowlevel.wait_readable(raw_socket)
+        first_bytes = raw_socket.recv(PREFIX_BYTES, socket.MSG_PEEK)
+        if not first_bytes:
             raise ConnectionResetError
-        if begins_header(first):
+        if begins_header(first_bytes):
             self._port.on_refused(_UNEXPECTED_HEADER, peer)
             raise ConnectionResetError
-        if first[:1] != TLS_RECORD[:1]:
-            connected.send(answer_in_text("this port speaks TLS: use https://"))
+        if first_bytes[:1] != TLS_RECORD[:1]:
+            raw_socket.send(answer_in_text("this port speaks TLS: use https://"))
             self._port.on_handshake_failed("the other side does not speak TLS", peer)
             raise ConnectionResetError
-        await handshake(connected, tls)
+        await handshake(raw_socket, tls)
 
     async def _serve_protocol(
         self,
-        connected: socket.socket,
+        raw_socket: socket.socket,
         tls: TlsSession | None,
         peer: str,
         certificate: bytes,
-        opening: Timeout,
+        opening_timeout: Timeout,
         is_balanced: bool,
     ) -> None:
         """Detect the protocol from the client's first bytes, and serve it."""
         connection: ServedConnection | Http1Connection | None = None
-        wrapped = Socket(connected, lambda: None if connection is None else connection.on_writable(), tls)
+        client_socket = Socket(
+            raw_socket, lambda: None if connection is None else connection.on_writable(), tls
+        )
         try:
-            data = await wrapped.receive()
-            while may_become_http1(data) and (more := await wrapped.receive()):
+            data = await client_socket.receive()
+            while may_become_http1(data) and (more := await client_socket.receive()):
                 data += more
-            if opening.scope.cancel_called:  # as the bytes arrived; `stop` would not know this connection
+            if (
+                opening_timeout.scope.cancel_called
+            ):  # as the bytes arrived; `stop` would not know this connection
                 raise ConnectionResetError
-            self._silent.discard(opening)
+            self._opening_timeouts.discard(opening_timeout)
             if begins_header(data):
                 self._port.on_refused(_UNEXPECTED_HEADER, peer)
                 raise ConnectionResetError
             if data[:1] == PREFACE[:1] and not is_http1(data):
-                self._check_http2(wrapped, peer, certificate)
-                connection = served = ServedConnection(self._port, wrapped, peer, certificate, self._forget)
-                await self._start_http2(served, wrapped, data, is_balanced)
+                self._check_http2(client_socket, peer, certificate)
+                connection = http2_connection = ServedConnection(
+                    self._port, client_socket, peer, certificate, self._forget
+                )
+                await self._start_http2(http2_connection, client_socket, data, is_balanced)
                 return  # the poller serves the connection from here on
             if is_http1(data) and self._port.application is not None:
-                opening.stop()
-                scope, identity = self._port.scope_of(peer, certificate), self._port.identity_in(certificate)
-                connection = web_connection = Http1Connection(
-                    wrapped, self._port.application, scope, self._port.admission, peer, identity
+                opening_timeout.stop()
+                scope = self._port.scope_of(peer, certificate)
+                identity = self._port.identity_in(certificate)
+                connection = http1_connection = Http1Connection(
+                    client_socket, self._port.application, scope, self._port.admission, peer, identity
                 )
-                await self._serve_http1(web_connection, certificate, data, is_balanced)
+                await self._serve_http1(http1_connection, certificate, data, is_balanced)
             elif data.startswith(TLS_RECORD):
-                wrapped.send(answer_in_text("this port is plaintext: use http://"))
+                client_socket.send(answer_in_text("this port is plaintext: use http://"))
                 self._port.on_refused("speaks TLS, and this port is plaintext", peer)
             elif data:
-                wrapped.send(answer_in_text("this port speaks gRPC, which is HTTP/2"))
+                client_socket.send(answer_in_text("this port speaks gRPC, which is HTTP/2"))
                 self._port.on_refused("speaks neither HTTP/2 nor HTTP/1.1", peer)
         except BaseException:
-            wrapped.close()
+            client_socket.close()
             if connection is not None:
                 connection.close()
             raise
-        wrapped.close()
+        client_socket.close()
 
-    def _check_http2(self, wrapped: Socket, peer: str, certificate: bytes) -> None:
+    def _check_http2(self, client_socket: Socket, peer: str, certificate: bytes) -> None:
         """Turn the client away with an OSError if this port serves no HTTP/2. Log a faulty certificate."""
         if not self._serves_http2:
             refusal = self._port.calls.refusal()
-            wrapped.send(answer_in_text(refusal.text, encode_reason(refusal)))
+            client_socket.send(answer_in_text(refusal.text, encode_reason(refusal)))
             raise ConnectionResetError
         if reason := self._port.why_not(certificate):
             self._port.on_handshake_failed(reason, peer)  # the client's calls fail with the same reason
 
     async def _start_http2(
-        self, served: ServedConnection, wrapped: Socket, data: bytes, is_balanced: bool
+        self, http2_connection: ServedConnection, client_socket: Socket, data: bytes, is_balanced: bool
     ) -> None:
         """Read the client's HTTP/2 preface, which begins with `data`, and pass the connection to the
         poller."""
-        self.connections.add(served)
+        self.connections.add(http2_connection)
         if is_balanced:
-            self._balancer.on_opened(served)
-        self._port.traffic.on_opened(served)
-        while not served.is_handshake_done and not wrapped.is_closed:
-            served.on_data(data)
-            data = b"" if served.is_handshake_done else await wrapped.receive()
-        if not wrapped.is_closed:
-            wrapped.read_by(served.on_data)
+            self._balancer.on_opened(http2_connection)
+        self._port.traffic.on_opened(http2_connection)
+        while not http2_connection.is_handshake_done and not client_socket.is_closed:
+            http2_connection.on_data(data)
+            data = b"" if http2_connection.is_handshake_done else await client_socket.receive()
+        if not client_socket.is_closed:
+            client_socket.read_by(http2_connection.on_data)
 
     async def _serve_http1(
         self, connection: Http1Connection, certificate: bytes, data: bytes, is_balanced: bool
     ) -> None:
         """Serve the requests, of which the first begins with `data`, until the connection ends."""
-        self._web_connections[connection] = certificate
+        self._http1_connections[connection] = certificate
         if is_balanced:
             self._balancer.on_opened(connection)
         try:
             await connection.run(data)
         finally:
-            del self._web_connections[connection]
+            del self._http1_connections[connection]
             self._balancer.on_closed(connection)
 
     def _forget(self, connection: ServedConnection) -> None:
@@ -343,23 +354,23 @@ class GrpcServer:
         while guard is not None and guard.certificates is not None:
             with trio.move_on_after(CERTIFICATES_POLL_S):
                 await guard.certificates.changed.wait()
-            for served in list(self.connections):
-                if guard.expires_soon(served.certificate):
-                    served.ask_to_reconnect()
-                elif guard.has_lost_trust(served.certificate):
-                    served.send_goaway()
-            for web_connection, certificate in list(self._web_connections.items()):
+            for http2_connection in list(self.connections):
+                if guard.expires_soon(http2_connection.certificate):
+                    http2_connection.ask_to_reconnect()
+                elif guard.has_lost_trust(http2_connection.certificate):
+                    http2_connection.send_goaway()
+            for http1_connection, certificate in list(self._http1_connections.items()):
                 if guard.expires_soon(certificate) or guard.has_lost_trust(certificate):
-                    web_connection.ask_to_reconnect()
+                    http1_connection.ask_to_reconnect()
 
     async def _hand_over(self) -> None:
         """Let handshakes finish, and tell the HTTP/1.1 clients that keep calling to reconnect."""
         with trio.move_on_after(HANDOVER_S):
             while True:
-                for web_connection in self._web_connections:
-                    web_connection.ask_to_move()
+                for http1_connection in self._http1_connections:
+                    http1_connection.ask_to_move()
                 await trio.sleep(POLL_S)
-                if not self._silent and not self._web_connections:
+                if not self._opening_timeouts and not self._http1_connections:
                     break
 
     async def stop(self, grace_s: float) -> None:
@@ -369,15 +380,15 @@ class GrpcServer:
         if self._balancer.networks:
             await self._hand_over()
         self._port.refuses_streams = True
-        for opening in self._silent:
-            opening.scope.cancel()
+        for opening_timeout in self._opening_timeouts:
+            opening_timeout.scope.cancel()
         self._port.calls.stop(streams_only=True)
-        for served in list(self.connections):
-            served.send_goaway()
-        for web_connection in self._web_connections:
-            web_connection.stop()
+        for http2_connection in list(self.connections):
+            http2_connection.send_goaway()
+        for http1_connection in self._http1_connections:
+            http1_connection.stop()
         connections: list[ServedConnection | Http1Connection]
-        connections = [*self.connections, *self._web_connections]
+        connections = [*self.connections, *self._http1_connections]
         with trio.move_on_at(grace_ends_at):
             for connection in connections:
                 await connection.has_ended.wait()

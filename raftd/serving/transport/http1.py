@@ -64,14 +64,14 @@ class Http1Connection:
 
     def __init__(
         self,
-        connected: Socket,
+        socket: Socket,
         application: asgi.Application,
         scope: asgi.Scope,
         admission: Admission,
         peer: str,
         identity: Identity | None = None,
     ) -> None:
-        self._idle: Timeout | None = None
+        self._idle_timeout: Timeout | None = None
         """Set while waiting for the next request."""
         self.peer = peer
         self.identity = identity
@@ -79,38 +79,40 @@ class Http1Connection:
         self._queued_bytes = 0
         """The part of a large body that has not been passed to the socket yet."""
         self._counted_bytes = 0
+        """The unsent bytes that the account has been told of."""
         self._unsent_headers = b""
-        self._is_stopping = self._is_moving = False
+        self._is_stopping = False
+        self._is_moving = False
         self._has_served = False
-        self._serving = trio.CancelScope()
-        self._malformed: h11.RemoteProtocolError | None = None
+        self._serving_scope = trio.CancelScope()
+        self._protocol_error: h11.RemoteProtocolError | None = None
         """Why the rest of the request cannot be read."""
         self.has_ended = trio.Event()
-        self._socket = connected
+        self._socket = socket
         self._application = application
         self._scope = {**scope, "account": self._account}
-        self._http = h11.Connection(h11.SERVER, SMALL_BYTES)
+        self._h11 = h11.Connection(h11.SERVER, SMALL_BYTES)
         self._writable = trio.Event()
 
     async def run(self, data: bytes = b"") -> None:
         """Serve until the client disconnects or times out. `data` has already been received."""
         if data:
-            self._http.receive_data(data)
+            self._h11.receive_data(data)
         try:
-            with self._serving:
+            with self._serving_scope:
                 while await self._answer_next():
-                    self._http.start_next_cycle()
+                    self._h11.start_next_cycle()
         finally:
             self._account.close()
             self.has_ended.set()
 
     def close(self) -> None:
         """Close now, aborting any request in flight."""
-        self._serving.cancel()
+        self._serving_scope.cancel()
 
     @property
     def has_calls(self) -> bool:
-        return self._idle is None
+        return self._idle_timeout is None
 
     def drop_stalled(self, stall_s: float, status: Status) -> bool:
         is_stalled = awake_time() - self._socket.progress_at() >= stall_s and self._socket.unsent_bytes > 0
@@ -125,8 +127,8 @@ class Http1Connection:
     def stop(self) -> None:
         """Accept no further requests."""
         self._is_stopping = True
-        if self._idle is not None:
-            self._idle.scope.cancel()
+        if self._idle_timeout is not None:
+            self._idle_timeout.scope.cancel()
 
     def ask_to_move(self) -> None:
         """Announce in the next response that the connection will close. Unlike `stop`, this cannot race with
@@ -142,10 +144,10 @@ class Http1Connection:
 
     def on_writable(self) -> None:
         """Called when the socket accepts more data."""
-        self._recount()
+        self._recount_unsent()
         self._writable.set()
 
-    def _recount(self) -> None:
+    def _recount_unsent(self) -> None:
         if change_bytes := self._socket.unsent_bytes + self._queued_bytes - self._counted_bytes:
             self._counted_bytes += change_bytes
             self._account.count_unsent(change_bytes)
@@ -154,28 +156,29 @@ class Http1Connection:
         """Return True if another request may follow."""
         try:
             event: Any = None
-            with Timeout(math.inf) as self._idle:
-                while not self._is_stopping and (event := self._http.next_event()) is h11.NEED_DATA:
-                    if math.isinf(self._idle.seconds) and self._has_request_begun():
-                        self._idle.restart(STALL_S)
-                    self._http.receive_data(await self._socket.receive())
+            with Timeout(math.inf) as self._idle_timeout:
+                while not self._is_stopping and (event := self._h11.next_event()) is h11.NEED_DATA:
+                    if math.isinf(self._idle_timeout.seconds) and self._has_request_begun():
+                        self._idle_timeout.restart(STALL_S)
+                    self._h11.receive_data(await self._socket.receive())
                 self._has_served = True
-            self._idle = None
+            self._idle_timeout = None
             if not isinstance(event, h11.Request):
                 return False
             await self._answer(event)
-            if self._malformed is not None:
-                await self._refuse(self._malformed)
+            if self._protocol_error is not None:
+                await self._refuse(self._protocol_error)
             await self._drain(0)
-            while self._http.their_state is h11.SEND_BODY and self._http.next_event() is not h11.NEED_DATA:
+            while self._h11.their_state is h11.SEND_BODY and self._h11.next_event() is not h11.NEED_DATA:
                 pass  # skip the unread body; if more is to come, the connection is closed
         except h11.RemoteProtocolError as error:
             await self._refuse(error)
-        return not self._is_stopping and self._http.our_state is self._http.their_state is h11.DONE
+        are_both_done = self._h11.our_state is h11.DONE and self._h11.their_state is h11.DONE
+        return are_both_done and not self._is_stopping
 
     def _has_request_begun(self) -> bool:
         """False while a client that has been served is idle, and may be keeping the connection for later."""
-        return not self._has_served or bool(self._http.trailing_data[0])
+        return not self._has_served or bool(self._h11.trailing_data[0])
 
     async def _answer(self, request: h11.Request) -> None:
         scope = asgi.scope_of(
@@ -187,31 +190,31 @@ class Http1Connection:
     # For `asgi.answer`.
 
     async def receive(self) -> Mapping[str, Any]:
-        if self._http.they_are_waiting_for_100_continue:
+        if self._h11.they_are_waiting_for_100_continue:
             self._write(h11.InformationalResponse(status_code=100, headers=[]))
         while True:
             try:
-                event = self._http.next_event()
+                event = self._h11.next_event()
             except h11.RemoteProtocolError as error:
-                self._malformed = error
+                self._protocol_error = error
                 return {"type": "http.disconnect"}
             if isinstance(event, h11.Data):
                 return {"type": "http.request", "body": bytes(event.data), "more_body": True}
             if isinstance(event, h11.EndOfMessage):
                 return {"type": "http.request", "body": b"", "more_body": False}
-            if event is h11.PAUSED and len(self._http.trailing_data[0]) >= SMALL_BYTES:
+            if event is h11.PAUSED and len(self._h11.trailing_data[0]) >= SMALL_BYTES:
                 await trio.sleep_forever()
             data = await self._socket.receive()
             if not data:
                 return {"type": "http.disconnect"}
-            self._http.receive_data(data)
+            self._h11.receive_data(data)
 
     def begin(self, status: int, headers: Headers) -> None:
-        farewell = [(b"connection", b"close")] if self._is_moving or self._is_stopping else []
+        close_header = [(b"connection", b"close")] if self._is_moving or self._is_stopping else []
         # The headers are sent together with the body, as in etcd, because a probe may stop reading its socket
         # once it has the status.
-        self._unsent_headers = self._http.send(
-            h11.Response(status_code=status, headers=[*headers, *farewell])
+        self._unsent_headers = self._h11.send(
+            h11.Response(status_code=status, headers=[*headers, *close_header])
         )
 
     async def write(self, body: Serialized, *, is_last: bool) -> None:
@@ -228,14 +231,14 @@ class Http1Connection:
 
     async def _write_in_pieces(self, body: Chunks) -> None:
         """Send one HTTP chunk. Other tasks run after each piece, which may have to be encrypted."""
-        framed: Any = self._http.send_with_data_passthrough(h11.Data(data=cast(bytes, body)))
+        framed: Any = self._h11.send_with_data_passthrough(h11.Data(data=cast(bytes, body)))
         pieces = [piece for part in framed for piece in pieces_of(part)]
         self._queued_bytes = sum(map(len, pieces))
         try:
             for piece in pieces:
                 self._queued_bytes -= len(piece)
                 self._socket.send(piece)
-                self._recount()
+                self._recount_unsent()
                 await trio.lowlevel.checkpoint()
                 await self._drain(STREAM_BYTES)
         except BaseException:
@@ -243,14 +246,14 @@ class Http1Connection:
             raise
         finally:
             self._queued_bytes = 0
-            self._recount()
+            self._recount_unsent()
 
     def _write(self, *events: Any) -> None:
         """Send the unsent headers and these events in one write."""
         headers, self._unsent_headers = self._unsent_headers, b""
-        if data := b"".join([headers, *[self._http.send(event) for event in events]]):
+        if data := b"".join([headers, *[self._h11.send(event) for event in events]]):
             self._socket.send(data)
-            self._recount()
+            self._recount_unsent()
 
     async def _drain(self, max_bytes: int) -> None:
         while self._socket.unsent_bytes > max_bytes:
@@ -258,7 +261,7 @@ class Http1Connection:
             await self._writable.wait()
 
     async def _refuse(self, error: h11.RemoteProtocolError) -> None:
-        if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
+        if self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             text = f"{error}\n".encode()
             length = b"content-length", b"%d" % len(text)
             self.begin(

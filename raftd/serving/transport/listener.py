@@ -45,8 +45,8 @@ class Listener:
         """`evict` returns False if it has closed none. `path` is the file of a Unix socket."""
         self._path = path
         self.socket = listening
-        self._waiting = trio.SocketListener(listening)
-        self._in_this_round = ACCEPTS_PER_ROUND
+        self._trio_listener = trio.SocketListener(listening)
+        self._accepts_in_round = ACCEPTS_PER_ROUND
         self._priority = priority
         self._evict = evict
         self._next_eviction_at = -math.inf
@@ -67,11 +67,13 @@ class Listener:
             if accepted.socket.fileno() < (limit := first_reserved(self._priority)):
                 return accepted
             with accepted.socket:
-                if (moved := self._below(accepted.socket, limit)) is not None:
+                if (moved := self._move_below_limit(accepted.socket, limit)) is not None:
                     return trio.SocketStream(moved)
                 self._warn_of_refusal(accepted.socket, limit)
 
-    def _below(self, accepted: trio.socket.SocketType, limit: float) -> trio.socket.SocketType | None:
+    def _move_below_limit(
+        self, accepted: trio.socket.SocketType, limit: float
+    ) -> trio.socket.SocketType | None:
         """Evict other connections, and return a duplicate of this connection's socket that uses a freed
         descriptor."""
         if current_time() < self._next_eviction_at:
@@ -98,13 +100,13 @@ class Listener:
                 self._next_warning_at = current_time() + SLOW_INTERVAL_S
 
     async def _accept_any(self) -> trio.SocketStream:
-        if self._in_this_round < ACCEPTS_PER_ROUND:
-            self._in_this_round += 1
+        if self._accepts_in_round < ACCEPTS_PER_ROUND:
+            self._accepts_in_round += 1
             # If no connection is waiting, or on any error, fall back to Trio's listener.
             if (accepted := self.accept_now()) is not None:
                 return accepted
-        self._in_this_round = 1
-        return await self._waiting.accept()
+        self._accepts_in_round = 1
+        return await self._trio_listener.accept()
 
     def accept_now(self) -> trio.SocketStream | None:
         """Return a connection that is waiting; None if there is none, and on any error."""
@@ -187,27 +189,34 @@ async def listen(
             host, port = split_address(checked_address(address))
         except ValueError:
             raise OSError(errno.EINVAL, "not in the form host:port") from None
-        found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        absent: OSError | None = None
-        for family, (ip, _, *rest) in dict.fromkeys((family, where) for family, _, _, _, where in found):
+        address_infos = await trio.socket.getaddrinfo(
+            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
+        missing_address_error: OSError | None = None
+        candidates = dict.fromkeys(
+            (family, socket_address) for family, _, _, _, socket_address in address_infos
+        )
+        for family, (ip, _, *ipv6_fields) in candidates:
             try:
                 # As in etcd, "[::]" also accepts IPv4, and "0.0.0.0" also IPv6.
-                bound = await _bind(family, (ip, port, *rest), is_dual_stack=host == "::")
+                bound_socket = await _bind(family, (ip, port, *ipv6_fields), is_dual_stack=host == "::")
             except OSError as error:
                 if error.errno not in _NO_SUCH_ADDRESS:
                     raise
-                absent = error  # /etc/hosts lists ::1 for localhost even where IPv6 is switched off
+                missing_address_error = (
+                    error  # /etc/hosts lists ::1 for localhost even where IPv6 is switched off
+                )
                 continue
-            listeners.append(Listener(bound, priority, evict))
+            listeners.append(Listener(bound_socket, priority, evict))
             port = listeners[-1].port
-        if absent is not None and not listeners:
-            raise absent
+        if missing_address_error is not None and not listeners:
+            raise missing_address_error
         if host == "0.0.0.0":
             with suppress(OSError):  # this machine has no IPv6, or another listener has that side
                 listeners.append(Listener(await _bind(socket.AF_INET6, ("::", port)), priority, evict))
     except OSError as error:
-        for opened in listeners:
-            opened.close()
+        for listener in listeners:
+            listener.close()
         if error.errno == errno.EADDRINUSE:
             raise AddressInUse(address) from None
         raise CannotListen(error.errno, f"cannot listen on {address}: {error.strerror or error}") from None

@@ -63,7 +63,7 @@ class ClientConnection(Connection[Response]):
     def __init__(self, message_bytes_max: int) -> None:
         super().__init__(KNOWN_RESPONSES, message_bytes_max, {Setting.ENABLE_PUSH: 0})
         self.outgoing.frames.insert(0, frames.PREFACE)
-        self._takes_up_to = 0
+        self._accepted_stream_id_max = 0
         self.streams_max = frames.STREAM_MAX
         """The server's limit on concurrent streams."""
         self._is_new = True
@@ -86,39 +86,41 @@ class ClientConnection(Connection[Response]):
         """Receive a call's reply as `Chunks`, and grant it a larger window."""
         stream.as_chunks = True
         stream.ungranted_bytes -= LARGE_REPLY_WINDOW
-        self._send_window(stream.id, LARGE_REPLY_WINDOW)
+        self._send_window_update(stream.id, LARGE_REPLY_WINDOW)
 
     def widen_window(self, stream: Stream, extra_bytes: int) -> None:
         """Permanently enlarge the windows of a stream and of the connection."""
         if stream.id in self.streams:
             stream.extra_window += extra_bytes
-            self._send_window(0, extra_bytes)
-            self._send_window(stream.id, extra_bytes)
+            self._send_window_update(0, extra_bytes)
+            self._send_window_update(stream.id, extra_bytes)
 
     def end(self, stream: Stream) -> None:
         """Half-close a stream: no more messages follow."""
         if not stream.has_ended_here and stream.id in self.streams:
             self._end(stream, frames.frame(frames.DATA, frames.END_STREAM, stream.id))
 
-    def _set(self, name: int, value: int) -> None:
+    def _apply_setting(self, name: int, value: int) -> None:
         if name == Setting.MAX_CONCURRENT_STREAMS:
             self.streams_max = value
-        super()._set(name, value)
+        super()._apply_setting(name, value)
 
-    def _headers(self, number: int, ended: bool, block: Block[Response]) -> None:
-        stream = self.streams.get(number)
+    def _on_header_block(self, stream_id: int, ended: bool, block: Block[Response]) -> None:
+        stream = self.streams.get(stream_id)
         if stream is None:
-            if self._is_idle(number):
-                raise Failure(ErrorCode.PROTOCOL_ERROR, f"a response on stream {number}, which is not open")
-            self._idle_frames += 1
+            if self._is_idle(stream_id):
+                raise Failure(
+                    ErrorCode.PROTOCOL_ERROR, f"a response on stream {stream_id}, which is not open"
+                )
+            self._frames_without_data += 1
             return
         response = block.content
         if stream.received_bytes and not stream.is_answered:
-            self._reset(stream, ErrorCode.PROTOCOL_ERROR)
+            self._reset_for_violation(stream, ErrorCode.PROTOCOL_ERROR)
             return
         if not ended:
             if 100 <= response.http_status < 200:
-                self._idle_frames += 1  # informational; the real response follows
+                self._frames_without_data += 1  # informational; the real response follows
             else:
                 self._on_response_headers(stream, response)
             return
@@ -134,7 +136,7 @@ class ClientConnection(Connection[Response]):
 
     def _on_response_headers(self, stream: Stream, response: Response) -> None:
         if stream.is_answered or not response.http_status:
-            self._reset(stream, ErrorCode.PROTOCOL_ERROR)
+            self._reset_for_violation(stream, ErrorCode.PROTOCOL_ERROR)
             return
         stream.is_answered = True
         if response.http_status != 200 or not response.is_grpc:
@@ -161,8 +163,8 @@ class ClientConnection(Connection[Response]):
             if type(last) is Received and last.ended:
                 self._finish(last.stream, UNKNOWN, "the server did not send a status", ())
 
-    def _is_idle(self, number: int) -> bool:
-        return number > self.last_stream or number % 2 == 0
+    def _is_idle(self, stream_id: int) -> bool:
+        return stream_id > self.last_stream or stream_id % 2 == 0
 
 
 def meaning_of_reset(code: int) -> tuple[int, str]:

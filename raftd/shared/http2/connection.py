@@ -20,6 +20,9 @@ from raftd.shared.http2.grpc import NOTHING_READ, BadMessage, MessageReader, mes
 from raftd.shared.http2.header_blocks import Block, BlockReader, KnownBlocks, Malformed
 
 _SETTING: Final = Struct(">HI")
+_FRAME_HEADER_BYTES: Final = 9
+_PRIORITY_BYTES: Final = 5
+"""A priority field: the id of the stream depended on, in four bytes, and a weight."""
 
 STREAM_WINDOW: Final = 1024 * 1024
 """The bytes that the other side may send on a stream before the reader consumes them."""
@@ -68,8 +71,7 @@ class Connection[T]:
         self._held_pong = b""
         """The delayed acknowledgement of a bandwidth-probing ping."""
         self._bytes_since_ping = 0
-        self._sent_bytes = 0
-        """The size of the last output."""
+        self._last_output_bytes = 0
         self.message_bytes_max = message_bytes_max
         self._untaken_bytes_max = message_bytes_max + STREAM_WINDOW
         """A stream's window already enforces this, unless messages are compressed."""
@@ -78,20 +80,22 @@ class Connection[T]:
         self.is_handshake_done = False
         """True once the other side has sent its settings."""
         self.is_over = False
-        self._takes_up_to = frames.STREAM_MAX
+        self._accepted_stream_id_max = frames.STREAM_MAX
         """The highest of the other side's stream ids that will be processed."""
-        self._blocks = BlockReader(known)
-        self._rest = b""
-        self._block: tuple[int, int, list[bytes]] | None = None
+        self._block_reader = BlockReader(known)
+        self._partial_frame = b""
+        self._partial_block: tuple[int, int, list[bytes]] | None = None
         """The stream id, flags and parts of an incomplete header block."""
         self._events: list[Any] = []
         self._ungranted_bytes = 0
+        """The data received since the connection's window was last *granted*, that is, replenished."""
         self._grant_above_bytes = DEFAULT_WINDOW_GRANT_BYTES
         """A stream's window is replenished once this much of it is used. Until the other side has sent more
         than the default window, it may have ignored the larger window in our settings."""
         self._due_for_grant: dict[int, Stream] = {}
         self._held_bytes = 0
-        self._idle_frames = 0
+        """The total size of the streams' incomplete messages."""
+        self._frames_without_data = 0
         self._resets = 0
         self.outgoing.frames.append(
             frames.settings(
@@ -116,17 +120,18 @@ class Connection[T]:
             return []
         events = self._events = []
         try:
-            if self._rest:
-                data = self._rest + data
+            if self._partial_frame:
+                data = self._partial_frame + data
+            # Bytes 3 and 4 of a frame are its type and its flags.
             if (
                 not self.is_handshake_done
                 and len(data) > 4
                 and (data[3] != frames.SETTINGS or data[4] & frames.ACK)
             ):
                 raise Failure(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
-            self._rest = self._take_frames(data)
+            self._partial_frame = self._take_frames(data)
             # A sender that is in the middle of a frame is not waiting for a window.
-            while self._due_for_grant and not self._rest:
+            while self._due_for_grant and not self._partial_frame:
                 self._grant(self._due_for_grant.popitem()[1])
         except Failure as failure:
             self._fail(failure)
@@ -143,62 +148,63 @@ class Connection[T]:
     @property
     def is_over_rate_limit(self) -> bool:
         """True if the other side has exceeded its rate limits, and must wait for the next interval."""
-        return self._idle_frames > FRAMES_PER_INTERVAL or self._resets > RESETS_PER_INTERVAL
+        return self._frames_without_data > FRAMES_PER_INTERVAL or self._resets > RESETS_PER_INTERVAL
 
     @property
     def is_receiving(self) -> bool:
         """True while a frame, a header block or a message is incomplete."""
-        return bool(self._rest) or self._block is not None or self._held_bytes > 0
+        return bool(self._partial_frame) or self._partial_block is not None or self._held_bytes > 0
 
     def new_interval(self) -> None:
-        self._idle_frames = self._resets = 0
+        self._frames_without_data = self._resets = 0
 
     def _take_frames(self, data: bytes) -> bytes:
         """Handle all complete frames, and return the rest."""
         begin, available = 0, len(data)
         unpack = frames.HEADER.unpack_from
-        while available - begin >= 9:
-            high, low, kind, flags, number = unpack(data, begin)
-            size = high << 8 | low
+        while available - begin >= _FRAME_HEADER_BYTES:
+            size_high, size_low, kind, flags, stream_id = unpack(data, begin)
+            size = size_high << 8 | size_low
             if size > FRAME_BYTES:
                 raise Failure(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {size} bytes")
-            end = begin + 9 + size
+            end = begin + _FRAME_HEADER_BYTES + size
             if end > available:
                 break
-            payload = data[begin + 9 : end]
+            payload = data[begin + _FRAME_HEADER_BYTES : end]
             begin = end
-            number &= frames.STREAM_MAX
-            if self._block is not None and kind != frames.CONTINUATION:
+            stream_id &= frames.STREAM_MAX
+            if self._partial_block is not None and kind != frames.CONTINUATION:
                 raise Failure(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
             if kind == frames.DATA:
-                self._take_data(number, flags, payload)
+                self._take_data(stream_id, flags, payload)
             elif kind == frames.HEADERS:
-                self._take_headers(number, flags, payload)
+                self._take_headers(stream_id, flags, payload)
             else:
-                self._take_other(kind, number, flags, payload)
+                self._take_other(kind, stream_id, flags, payload)
         return data[begin:]
 
-    def _take_data(self, number: int, flags: int, payload: bytes) -> None:
+    def _take_data(self, stream_id: int, flags: int, payload: bytes) -> None:
         size = len(payload)
         self._ungranted_bytes += size
         if self._ungranted_bytes > CONNECTION_GRANT_BYTES:
-            self._send_window(0, self._ungranted_bytes)
+            self._send_window_update(0, self._ungranted_bytes)
             self._ungranted_bytes = 0
-        stream = self.streams.get(number)
+        stream = self.streams.get(stream_id)
         if stream is None:
-            if number == 0 or self._is_idle(number):
-                raise Failure(ErrorCode.PROTOCOL_ERROR, f"data on stream {number}, which is not open")
-            self._idle_frames += not payload
+            if stream_id == 0 or self._is_idle(stream_id):
+                raise Failure(ErrorCode.PROTOCOL_ERROR, f"data on stream {stream_id}, which is not open")
+            if not payload:
+                self._frames_without_data += 1
             return  # sent before the other side knew that the stream had ended
         if stream.has_ended_there:
-            self._reset(stream, ErrorCode.STREAM_CLOSED)
+            self._reset_for_violation(stream, ErrorCode.STREAM_CLOSED)
             return
         stream.received_bytes += size
         stream.ungranted_bytes += size
         if stream.ungranted_bytes > frames.INITIAL_WINDOW:
             self._grant_above_bytes = STREAM_GRANT_BYTES
             if stream.ungranted_bytes > STREAM_WINDOW + stream.extra_window:
-                self._reset(stream, ErrorCode.FLOW_CONTROL_ERROR)
+                self._reset_for_violation(stream, ErrorCode.FLOW_CONTROL_ERROR)
                 return
         if flags & frames.PADDED:
             payload = _without_padding(payload)
@@ -211,14 +217,14 @@ class Connection[T]:
         """Pass on the messages that a DATA frame completes."""
         if stream.reader is NOTHING_READ:
             stream.reader = MessageReader(self.message_bytes_max, as_chunks=stream.as_chunks)
-        held = stream.reader.held_bytes
+        held_bytes_before = stream.reader.held_bytes
         try:
             messages = stream.reader.feed(payload)
         except BadMessage as bad:
-            self._held_bytes -= held
+            self._held_bytes -= held_bytes_before
             self._refuse(stream, RESOURCE_EXHAUSTED if bad.too_large else INTERNAL, str(bad))
             return
-        self._held_bytes += stream.reader.held_bytes - held
+        self._held_bytes += stream.reader.held_bytes - held_bytes_before
         if self._held_bytes > self.held_bytes_max:
             self._refuse(stream, RESOURCE_EXHAUSTED, "this connection's unfinished messages are too large")
             return
@@ -227,7 +233,7 @@ class Connection[T]:
                 self._refuse(stream, INTERNAL, "the last message is incomplete")
                 return
         elif not payload:
-            self._idle_frames += 1
+            self._frames_without_data += 1
         if messages or ended:
             stream.untaken_bytes += sum(map(len, messages))
             if stream.untaken_bytes > self._untaken_bytes_max:
@@ -247,51 +253,54 @@ class Connection[T]:
         stream.reader.drop()
         self._events.append(Refused(stream, Status(code, text)))
 
-    def _take_headers(self, number: int, flags: int, payload: bytes) -> None:
+    def _take_headers(self, stream_id: int, flags: int, payload: bytes) -> None:
         if flags & frames.PADDED:
             payload = _without_padding(payload)
         if flags & frames.WITH_PRIORITY:
-            if len(payload) < 5:
+            if len(payload) < _PRIORITY_BYTES:
                 raise Failure(ErrorCode.FRAME_SIZE_ERROR, "truncated priority field")
-            if int.from_bytes(payload[:4], "big") & frames.STREAM_MAX == number:
-                raise Failure(ErrorCode.PROTOCOL_ERROR, f"stream {number} depends on itself")
-            payload = payload[5:]
+            if int.from_bytes(payload[:4], "big") & frames.STREAM_MAX == stream_id:
+                raise Failure(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} depends on itself")
+            payload = payload[_PRIORITY_BYTES:]
         if flags & frames.END_HEADERS:
-            self._headers(number, bool(flags & frames.END_STREAM), self._blocks.read(payload))
+            self._on_header_block(
+                stream_id, bool(flags & frames.END_STREAM), self._block_reader.read(payload)
+            )
         else:
-            self._block = number, flags, [payload]
+            self._partial_block = stream_id, flags, [payload]
 
-    def _take_other(self, kind: int, number: int, flags: int, payload: bytes) -> None:
-        self._idle_frames += 1
+    def _take_other(self, kind: int, stream_id: int, flags: int, payload: bytes) -> None:
+        self._frames_without_data += 1
         if kind == frames.WINDOW_UPDATE:
-            self._take_window(number, payload)
+            self._take_window(stream_id, payload)
         elif kind == frames.PING:
-            _check(number == 0 and len(payload) == 8, len(payload) != 8, "malformed PING frame")
+            _check(stream_id == 0 and len(payload) == 8, len(payload) != 8, "malformed PING frame")
             if flags & frames.ACK:
                 self._events.append(Ponged())
             else:
                 self._take_ping(payload)
         elif kind == frames.SETTINGS:
-            self._take_settings(number, flags, payload)
+            self._take_settings(stream_id, flags, payload)
         elif kind == frames.RST_STREAM:
-            self._take_reset(number, payload)
+            self._take_reset(stream_id, payload)
         elif kind == frames.CONTINUATION:
-            self._take_continuation(number, flags, payload)
+            self._take_continuation(stream_id, flags, payload)
         elif kind == frames.GOAWAY:
-            _check(number == 0 and len(payload) >= 8, len(payload) < 8, "malformed GOAWAY frame")
-            last, code = (int.from_bytes(payload[at : at + 4], "big") for at in (0, 4))
+            _check(stream_id == 0 and len(payload) >= 8, len(payload) < 8, "malformed GOAWAY frame")
+            last_stream, code = (int.from_bytes(payload[at : at + 4], "big") for at in (0, 4))
             self._events.append(
-                GoingAway(last & frames.STREAM_MAX, code, payload[8:].decode("utf-8", "replace"))
+                GoingAway(last_stream & frames.STREAM_MAX, code, payload[8:].decode("utf-8", "replace"))
             )
         elif kind == frames.PRIORITY:
-            self._take_priority(number, payload)
+            self._take_priority(stream_id, payload)
         elif kind == frames.PUSH_PROMISE:
             raise Failure(ErrorCode.PROTOCOL_ERROR, "unexpected PUSH_PROMISE frame")
         # Frames of unknown types are extensions, and are skipped.
 
     def _take_ping(self, payload: bytes) -> None:
         self.answer_ping()  # keep acknowledgements in order
-        self._held_pong, self._bytes_since_ping = frames.frame(frames.PING, frames.ACK, 0, payload), 0
+        self._held_pong = frames.frame(frames.PING, frames.ACK, 0, payload)
+        self._bytes_since_ping = 0
         if not self._may_hold_pong(payload):
             self.answer_ping()
 
@@ -299,45 +308,50 @@ class Connection[T]:
         """True if the acknowledgement of this ping may be delayed."""
         return False
 
-    def _take_priority(self, number: int, payload: bytes) -> None:
+    def _take_priority(self, stream_id: int, payload: bytes) -> None:
         """Validate a PRIORITY frame, which is otherwise ignored."""
-        _check(number != 0, False, "PRIORITY frame without a stream")
-        if len(payload) == 5 and int.from_bytes(payload[:4], "big") & frames.STREAM_MAX != number:
+        _check(stream_id != 0, False, "PRIORITY frame without a stream")
+        has_right_size = len(payload) == _PRIORITY_BYTES
+        if has_right_size and int.from_bytes(payload[:4], "big") & frames.STREAM_MAX != stream_id:
             return
-        code = ErrorCode.PROTOCOL_ERROR if len(payload) == 5 else ErrorCode.FRAME_SIZE_ERROR
-        if self._is_idle(number):  # an idle stream must not be reset
+        code = ErrorCode.PROTOCOL_ERROR if has_right_size else ErrorCode.FRAME_SIZE_ERROR
+        if self._is_idle(stream_id):  # an idle stream must not be reset
             raise Failure(code, "malformed PRIORITY frame")
-        self._reset_number(number, code)
+        self._reset_by_id(stream_id, code)
 
-    def _take_continuation(self, number: int, flags: int, payload: bytes) -> None:
-        if self._block is None or self._block[0] != number:
+    def _take_continuation(self, stream_id: int, flags: int, payload: bytes) -> None:
+        if self._partial_block is None or self._partial_block[0] != stream_id:
             raise Failure(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without a header block")
-        _, first_flags, parts = self._block
+        _, first_flags, parts = self._partial_block
         parts.append(payload)
         if len(parts) > CONTINUATIONS_MAX or sum(map(len, parts)) > HEADER_BLOCK_BYTES_MAX:
             raise Failure(ErrorCode.ENHANCE_YOUR_CALM, "header block is too long")
         if flags & frames.END_HEADERS:
-            self._block = None
-            self._headers(number, bool(first_flags & frames.END_STREAM), self._blocks.read(b"".join(parts)))
+            self._partial_block = None
+            self._on_header_block(
+                stream_id, bool(first_flags & frames.END_STREAM), self._block_reader.read(b"".join(parts))
+            )
 
-    def _take_reset(self, number: int, payload: bytes) -> None:
-        _check(number != 0 and len(payload) == 4, len(payload) != 4, "malformed RST_STREAM frame")
-        if self._is_idle(number):
-            raise Failure(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM for stream {number}, which was never opened")
-        if (stream := self._forget(number)) is not None:
+    def _take_reset(self, stream_id: int, payload: bytes) -> None:
+        _check(stream_id != 0 and len(payload) == 4, len(payload) != 4, "malformed RST_STREAM frame")
+        if self._is_idle(stream_id):
+            raise Failure(
+                ErrorCode.PROTOCOL_ERROR, f"RST_STREAM for stream {stream_id}, which was never opened"
+            )
+        if (stream := self._forget(stream_id)) is not None:
             self._resets += 1
             self._events.append(Reset(stream, int.from_bytes(payload, "big")))
 
-    def _take_settings(self, number: int, flags: int, payload: bytes) -> None:
+    def _take_settings(self, stream_id: int, flags: int, payload: bytes) -> None:
         is_acknowledgement = bool(flags & frames.ACK)
-        wrong_size = len(payload) % 6 != 0 or (is_acknowledgement and len(payload) != 0)
-        _check(number == 0 and not wrong_size, wrong_size, "malformed SETTINGS frame")
+        wrong_size = len(payload) % _SETTING.size != 0 or (is_acknowledgement and len(payload) != 0)
+        _check(stream_id == 0 and not wrong_size, wrong_size, "malformed SETTINGS frame")
         if is_acknowledgement:
             return
         # Use only the last value of a repeated setting, because each can cost a walk over all streams.
         settings = dict(_SETTING.iter_unpack(payload))
         for name, value in settings.items():
-            self._set(name, value)
+            self._apply_setting(name, value)
         self.is_handshake_done = True
         self.outgoing.frames.append(frames.frame(frames.SETTINGS, frames.ACK, 0))
         # Only after the acknowledgement: grpcio drops a stream that exceeds the window acknowledged so far.
@@ -345,12 +359,13 @@ class Connection[T]:
             for stream in list(self.streams.values()):
                 self._resume_stream(stream)
 
-    def _set(self, name: int, value: int) -> None:
+    def _apply_setting(self, name: int, value: int) -> None:
         if name == Setting.INITIAL_WINDOW_SIZE:
             if value > frames.STREAM_MAX:
                 raise Failure(ErrorCode.FLOW_CONTROL_ERROR, "the initial window size exceeds the maximum")
-            change, self.outgoing.stream_window = value - self.outgoing.stream_window, value
-            self._idle_frames += len(self.streams)
+            change = value - self.outgoing.stream_window
+            self.outgoing.stream_window = value
+            self._frames_without_data += len(self.streams)
             for stream in self.streams.values():
                 stream.window += change  # which may make it negative
                 if stream.window > frames.STREAM_MAX:
@@ -362,34 +377,36 @@ class Connection[T]:
         elif name == Setting.ENABLE_PUSH and value > 1:
             raise Failure(ErrorCode.PROTOCOL_ERROR, "invalid value for SETTINGS_ENABLE_PUSH")
 
-    def _take_window(self, number: int, payload: bytes) -> None:
+    def _take_window(self, stream_id: int, payload: bytes) -> None:
         _check(len(payload) == 4, True, "malformed WINDOW_UPDATE frame")
-        more = int.from_bytes(payload, "big") & frames.STREAM_MAX
-        if number == 0:
-            self.outgoing.window += more
-            if more == 0 or self.outgoing.window > frames.STREAM_MAX:
-                code = ErrorCode.FLOW_CONTROL_ERROR if more else ErrorCode.PROTOCOL_ERROR
+        increment = int.from_bytes(payload, "big") & frames.STREAM_MAX
+        if stream_id == 0:
+            self.outgoing.window += increment
+            if increment == 0 or self.outgoing.window > frames.STREAM_MAX:
+                code = ErrorCode.FLOW_CONTROL_ERROR if increment else ErrorCode.PROTOCOL_ERROR
                 raise Failure(code, "the connection's window increment is zero, or exceeds the maximum")
             for sender in self.outgoing.share_window():
                 self._after_sending(sender)
             return
-        if (stream := self.streams.get(number)) is None:
-            if self._is_idle(number):
+        if (stream := self.streams.get(stream_id)) is None:
+            if self._is_idle(stream_id):
                 raise Failure(
-                    ErrorCode.PROTOCOL_ERROR, f"WINDOW_UPDATE for stream {number}, which is not open"
+                    ErrorCode.PROTOCOL_ERROR, f"WINDOW_UPDATE for stream {stream_id}, which is not open"
                 )
             return
-        stream.window += more
-        if more == 0 or stream.window > frames.STREAM_MAX:
-            self._reset(stream, ErrorCode.FLOW_CONTROL_ERROR if more else ErrorCode.PROTOCOL_ERROR)
+        stream.window += increment
+        if increment == 0 or stream.window > frames.STREAM_MAX:
+            self._reset_for_violation(
+                stream, ErrorCode.FLOW_CONTROL_ERROR if increment else ErrorCode.PROTOCOL_ERROR
+            )
         else:
             self._resume_stream(stream)
 
-    def _headers(self, number: int, ended: bool, block: Block[T]) -> None:
+    def _on_header_block(self, stream_id: int, ended: bool, block: Block[T]) -> None:
         """Handle a complete header block."""
         raise NotImplementedError
 
-    def _is_idle(self, number: int) -> bool:
+    def _is_idle(self, stream_id: int) -> bool:
         """True if the stream was never open."""
         raise NotImplementedError
 
@@ -401,7 +418,7 @@ class Connection[T]:
         if not self.outgoing.frames:
             return b""
         data = self.outgoing.take(bytes_max)
-        self._sent_bytes = len(data)
+        self._last_output_bytes = len(data)
         if self._held_pong:
             self._bytes_since_ping += len(data)
             if self._bytes_since_ping >= PONG_HELD_BYTES and not self.outgoing.frames:
@@ -428,7 +445,7 @@ class Connection[T]:
         """Send the last GOAWAY before the connection is closed, and process no more input. Idempotent."""
         if not self.is_over:
             self.is_over = True
-            self.go_away(min(self.last_stream, self._takes_up_to), code, text)
+            self.go_away(min(self.last_stream, self._accepted_stream_id_max), code, text)
 
     def send(self, stream: Stream, message: Serialized) -> None:
         """Send a message, or queue it until the other side's window allows. Does nothing if the stream has
@@ -483,43 +500,46 @@ class Connection[T]:
         if stream.has_ended_there:
             self._forget(stream.id)
         else:
-            self._ended_first(stream)
+            self._on_ended_first(stream)
 
-    def _ended_first(self, stream: Stream) -> None:
+    def _on_ended_first(self, stream: Stream) -> None:
         """Called when our side of a stream has ended before the other side."""
 
     def _grant(self, stream: Stream) -> None:
-        more = stream.ungranted_bytes - stream.untaken_bytes
-        if more > self._grant_above_bytes and not stream.has_ended_there and stream.id in self.streams:
-            stream.ungranted_bytes -= more
-            self._send_window(stream.id, more)
+        """Replenish a stream's window by what its reader has consumed, if that is worth a frame."""
+        increment = stream.ungranted_bytes - stream.untaken_bytes
+        if increment > self._grant_above_bytes and not stream.has_ended_there and stream.id in self.streams:
+            stream.ungranted_bytes -= increment
+            self._send_window_update(stream.id, increment)
 
-    def _send_window(self, number: int, more: int) -> None:
-        self.outgoing.frames.append(frames.frame(frames.WINDOW_UPDATE, 0, number, frames.number(more)))
+    def _send_window_update(self, stream_id: int, increment: int) -> None:
+        self.outgoing.frames.append(
+            frames.frame(frames.WINDOW_UPDATE, 0, stream_id, frames.number(increment))
+        )
 
     # Closing streams.
 
-    def _forget(self, number: int) -> Stream | None:
-        stream = self.streams.pop(number, None)
+    def _forget(self, stream_id: int) -> Stream | None:
+        stream = self.streams.pop(stream_id, None)
         if stream is not None:
             self._held_bytes -= stream.reader.held_bytes
             self.outgoing.drop(stream)
             if self._due_for_grant:
-                self._due_for_grant.pop(number, None)
+                self._due_for_grant.pop(stream_id, None)
         return stream
 
-    def _reset(self, stream: Stream, code: ErrorCode) -> None:
+    def _reset_for_violation(self, stream: Stream, code: ErrorCode) -> None:
         """Reset a stream on which the other side has violated the protocol."""
         self._resets += 1
         self.reset(stream, code)
         self._events.append(Reset(stream, code))
 
-    def _reset_number(self, number: int, code: ErrorCode) -> None:
-        if (stream := self.streams.get(number)) is not None:
-            self._reset(stream, code)
+    def _reset_by_id(self, stream_id: int, code: ErrorCode) -> None:
+        if (stream := self.streams.get(stream_id)) is not None:
+            self._reset_for_violation(stream, code)
         else:
             self._resets += 1
-            self.outgoing.frames.append(frames.frame(frames.RST_STREAM, 0, number, frames.number(code)))
+            self.outgoing.frames.append(frames.frame(frames.RST_STREAM, 0, stream_id, frames.number(code)))
 
     def _fail(self, failure: Failure) -> None:
         self.leave(failure.code, failure.text)
@@ -527,6 +547,7 @@ class Connection[T]:
 
 
 def _check(is_valid: bool, has_wrong_size: bool, text: str) -> None:
+    """Raise `Failure` for an invalid frame. `has_wrong_size` only selects the error code."""
     if not is_valid:
         raise Failure(ErrorCode.FRAME_SIZE_ERROR if has_wrong_size else ErrorCode.PROTOCOL_ERROR, text)
 

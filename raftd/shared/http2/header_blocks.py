@@ -30,6 +30,9 @@ CACHED_HEADERS_MAX: Final = 64
 NO_TABLE: Final = b"\x20"
 """A size update to zero at the start of a block: the dynamic table is not used from here on."""
 
+_HUFFMAN_BIT: Final = 0x80
+_LENGTH_MASK: Final = 0x7F
+"""The parts of a string's first byte. If all bits of the length are set, it continues in further bytes."""
 _STATIC_ENTRIES: Final = 61
 _TIMEOUT: Final = b"grpc-timeout"
 _TIMEOUT_LITERALS: Final = (b"\x89\x9a\xca\xc8\xb2MIOj\x7f", b"\x0c" + _TIMEOUT)
@@ -52,10 +55,10 @@ class Block[T]:
 
 def encoded(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encode headers as literals without indexing, which mean the same on every connection."""
-    return b"".join(b"\0" + _string(name) + _string(value) for name, value in headers)
+    return b"".join(b"\0" + _encoded_string(name) + _encoded_string(value) for name, value in headers)
 
 
-class _Known:
+class _CacheEntry:
     """A cache entry. `timeout_at` is the offset of the timeout's value, or -1."""
 
     __slots__ = ("adds_to_table", "content", "timeout_at")
@@ -71,32 +74,32 @@ class KnownBlocks[T]:
 
     def __init__(self, parse: Callable[[Headers], T]) -> None:
         self.parse = parse
-        self._known: dict[bytes, _Known] = {}
+        self._known: dict[bytes, _CacheEntry] = {}
         """Keyed by the block without its timeout's value. That value's offset is compared too, or a header
         value containing the name's bytes could make two blocks collide."""
 
     def find(self, block: bytes, *, has_table: bool) -> Block[T] | None:
         """Look up a block. With `has_table`, the connection's dynamic table is in use, so a block that adds
         to it must be decoded."""
-        at = _timeout_at(block)
-        if at < 0:
-            known = self._known.get(block)
-            if known is None or known.timeout_at >= 0 or (has_table and known.adds_to_table):
+        timeout_at = _timeout_offset(block)
+        if timeout_at < 0:
+            entry = self._known.get(block)
+            if entry is None or entry.timeout_at >= 0 or (has_table and entry.adds_to_table):
                 return None
-            return Block(known.content, None)
-        size = block[at] & 127
-        end = at + 1 + size
-        known = self._known.get(block[:at] + block[end:])
+            return Block(entry.content, None)
+        size = block[timeout_at] & _LENGTH_MASK
+        end = timeout_at + 1 + size
+        entry = self._known.get(block[:timeout_at] + block[end:])
         if (
-            known is None
-            or known.timeout_at != at
-            or (has_table and known.adds_to_table)
-            or size == 127
+            entry is None
+            or entry.timeout_at != timeout_at
+            or (has_table and entry.adds_to_table)
+            or size == _LENGTH_MASK
             or end > len(block)
         ):
             return None
-        value = block[at + 1 : end]
-        return Block(known.content, _decoded(value) if block[at] & 128 else value)
+        value = block[timeout_at + 1 : end]
+        return Block(entry.content, _huffman_decoded(value) if block[timeout_at] & _HUFFMAN_BIT else value)
 
     def remember(self, block: bytes, content: T) -> None:
         """Cache a decoded block, if it means the same on every connection."""
@@ -107,17 +110,22 @@ class KnownBlocks[T]:
             if literal is None:
                 return
             literals.append(literal)
-        at = _timeout_at(block)
-        adds = any(is_added for _, _, is_added in literals)
-        timeouts = [value for name, value, _ in literals if block[name:value] in _TIMEOUT_LITERALS]
-        if at >= 0 and (timeouts != [at] or block[at] & 127 == 127):
+        timeout_at = _timeout_offset(block)
+        adds_to_table = any(is_added for _, _, is_added in literals)
+        timeout_offsets = [
+            value_at for name_at, value_at, _ in literals if block[name_at:value_at] in _TIMEOUT_LITERALS
+        ]
+        if timeout_at >= 0 and (
+            timeout_offsets != [timeout_at] or block[timeout_at] & _LENGTH_MASK == _LENGTH_MASK
+        ):
             return
         if len(self._known) >= BLOCK_CACHE_SIZE:
             self._known.clear()
-        if at < 0:
-            self._known[block] = _Known(-1, content, adds)
+        if timeout_at < 0:
+            self._known[block] = _CacheEntry(-1, content, adds_to_table)
         else:
-            self._known[block[:at] + block[at + 1 + (block[at] & 127) :]] = _Known(at, content, adds)
+            end = timeout_at + 1 + (block[timeout_at] & _LENGTH_MASK)
+            self._known[block[:timeout_at] + block[end:]] = _CacheEntry(timeout_at, content, adds_to_table)
 
 
 class BlockReader[T]:
@@ -139,8 +147,8 @@ class BlockReader[T]:
         if block.startswith(NO_TABLE):
             self._drop_table()
             block = block[len(NO_TABLE) :]
-        if (found := self._known.find(block, has_table=self._has_table)) is not None:
-            return found
+        if (cached_block := self._known.find(block, has_table=self._has_table)) is not None:
+            return cached_block
         headers = self._decode(block)
         timeout = next((value for name, value in headers if name == _TIMEOUT), None)
         content = self._known.parse([header for header in headers if header[0] != _TIMEOUT])
@@ -170,7 +178,7 @@ class BlockReader[T]:
 
 # A fixed client timeout reaches us as a few thousand different values.
 @lru_cache(maxsize=4096)
-def _decoded(value: bytes) -> bytes:
+def _huffman_decoded(value: bytes) -> bytes:
     """Decode a Huffman-coded string. Raises Malformed."""
     from hpack import HPACKError
     from hpack.huffman_table import decode_huffman
@@ -181,7 +189,7 @@ def _decoded(value: bytes) -> bytes:
         raise Malformed(str(error)) from None
 
 
-def _string(value: bytes) -> bytes:
+def _encoded_string(value: bytes) -> bytes:
     size = len(value)
     if size < 127:
         return bytes((size,)) + value
@@ -194,7 +202,7 @@ def _string(value: bytes) -> bytes:
     return bytes(length) + value
 
 
-def _timeout_at(block: bytes) -> int:
+def _timeout_offset(block: bytes) -> int:
     """Return the offset of grpc-timeout's length-prefixed value; -1 if there is none."""
     for name in _TIMEOUT_LITERALS:
         if (at := block.find(name)) >= 0 and at + len(name) < len(block):
@@ -207,29 +215,29 @@ def _literals(block: bytes) -> Iterator[tuple[int, int, bool] | None]:
     table. Yield None for a field that uses or resizes that table. The block must be well-formed."""
     at = 0
     while at < len(block):
-        first = block[at]
-        if first & 0x80:
-            index, at = _integer(block, at, 7)
+        first_byte = block[at]
+        if first_byte & 0x80:  # a whole field from a table
+            index, at = _decode_integer(block, at, 7)
             if index > _STATIC_ENTRIES:
                 yield None
             continue
-        if first & 0x60 == 0x20:  # a table size update
+        if first_byte & 0x60 == 0x20:  # a table size update
             yield None
             return
-        is_added = bool(first & 0x40)
-        index, at = _integer(block, at, 6 if is_added else 4)
-        name = at
+        is_added = bool(first_byte & 0x40)
+        index, at = _decode_integer(block, at, 6 if is_added else 4)
+        name_at = at
         if index > _STATIC_ENTRIES:
             yield None
         if index == 0:
-            size, at = _integer(block, at, 7)
+            size, at = _decode_integer(block, at, 7)
             at += size
-        yield name, at, is_added
-        size, at = _integer(block, at, 7)
+        yield name_at, at, is_added
+        size, at = _decode_integer(block, at, 7)
         at += size
 
 
-def _integer(block: bytes, at: int, prefix_bits: int) -> tuple[int, int]:
+def _decode_integer(block: bytes, at: int, prefix_bits: int) -> tuple[int, int]:
     """Decode an integer (RFC 7541, 5.1), and return it with its end offset."""
     prefix_max = (1 << prefix_bits) - 1
     value = block[at] & prefix_max

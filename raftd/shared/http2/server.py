@@ -12,14 +12,23 @@ from raftd.shared.http2.connection import PONG_HELD_BYTES, Connection, Failure
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
-from raftd.shared.http2.grpc import ENDED, KNOWN_REQUESTS, STARTED, PlainReader, Request, http_refusal
+from raftd.shared.http2.grpc import (
+    ENDED,
+    KNOWN_REQUESTS,
+    PREFIX_BYTES,
+    STARTED,
+    PlainReader,
+    Request,
+    http_refusal,
+)
 from raftd.shared.http2.header_blocks import Block, Headers, encoded
 
+_STREAM_ID_AT: Final = 5
+"""The offset of the stream id in a frame's header."""
 # Constant parts of a unary reply, so that it can be built with a single join.
-_BEFORE_STARTED: Final = frames.header(len(STARTED), frames.HEADERS, frames.END_HEADERS, 0)[:5]
-_BEFORE_ENDED: Final = frames.header(len(ENDED), frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 0)[
-    :5
-]
+_BEFORE_STARTED: Final = frames.header(len(STARTED), frames.HEADERS, frames.END_HEADERS, 0)[:_STREAM_ID_AT]
+_ENDED_FLAGS: Final = frames.END_HEADERS | frames.END_STREAM
+_BEFORE_ENDED: Final = frames.header(len(ENDED), frames.HEADERS, _ENDED_FLAGS, 0)[:_STREAM_ID_AT]
 _BEFORE_DATA: Final = bytes((frames.DATA, 0))
 
 BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
@@ -63,12 +72,12 @@ class ServerConnection(Connection[Request]):
 
     def take_no_more(self) -> None:
         """Refuse streams opened from now on; their clients can safely retry elsewhere."""
-        self._takes_up_to = self.last_stream
+        self._accepted_stream_id_max = self.last_stream
         self.go_away(self.last_stream)
 
     def reply(self, stream: Stream, message: Serialized) -> None:
         """Send a call's single reply and end it. The stream must be open."""
-        size = len(message) + 5
+        size = len(message) + PREFIX_BYTES
         outgoing = self.outgoing
         if (
             isinstance(message, Chunks)
@@ -84,21 +93,21 @@ class ServerConnection(Connection[Request]):
             self.end(stream, ENDED)
             return
         outgoing.window -= size
-        number = stream.id.to_bytes(4, "big")
+        stream_id = stream.id.to_bytes(4, "big")
         outgoing.frames.append(
             b"".join(
                 (
                     _BEFORE_STARTED,
-                    number,
+                    stream_id,
                     STARTED,
                     size.to_bytes(3, "big"),
                     _BEFORE_DATA,
-                    number,
+                    stream_id,
                     b"\0",
-                    (size - 5).to_bytes(4, "big"),
+                    (size - PREFIX_BYTES).to_bytes(4, "big"),
                     message,
                     _BEFORE_ENDED,
-                    number,
+                    stream_id,
                     ENDED,
                 )
             )
@@ -137,39 +146,39 @@ class ServerConnection(Connection[Request]):
     def _may_hold_pong(self, payload: bytes) -> bool:
         # Go's client pings after each reply unless a ping is outstanding. For small replies that doubles its
         # packets and measures nothing.
-        is_little = self._sent_bytes < PONG_HELD_BYTES and not self.outgoing.unsent_bytes
-        return payload == BANDWIDTH_PING and is_little
+        is_output_small = self._last_output_bytes < PONG_HELD_BYTES and not self.outgoing.unsent_bytes
+        return payload == BANDWIDTH_PING and is_output_small
 
-    def _ended_first(self, stream: Stream) -> None:
+    def _on_ended_first(self, stream: Stream) -> None:
         # This makes gRPC clients stop sending.
         self.reset(stream, ErrorCode.NO_ERROR)
 
-    def _headers(self, number: int, ended: bool, block: Block[Request]) -> None:
-        if number in self.streams:
-            self._take_trailers(self.streams[number], ended, block.content)
+    def _on_header_block(self, stream_id: int, ended: bool, block: Block[Request]) -> None:
+        if stream_id in self.streams:
+            self._take_trailers(self.streams[stream_id], ended, block.content)
             return
-        if number % 2 == 0:
+        if stream_id % 2 == 0:
             raise Failure(
                 ErrorCode.PROTOCOL_ERROR,
-                f"the client opened stream {number}, but even IDs are reserved for the server",
+                f"the client opened stream {stream_id}, but even IDs are reserved for the server",
             )
-        if number <= self.last_stream:
+        if stream_id <= self.last_stream:
             # Either the trailers of a call that has ended meanwhile, or a reused stream id, which is an
             # error.
             if not ended or not block.content.is_trailers:
-                raise Failure(ErrorCode.STREAM_CLOSED, f"stream {number} was opened twice")
-            self._idle_frames += 1
+                raise Failure(ErrorCode.STREAM_CLOSED, f"stream {stream_id} was opened twice")
+            self._frames_without_data += 1
             return
-        self.last_stream = number
+        self.last_stream = stream_id
         request = block.content
         if request.malformed:
-            self._reset_number(number, ErrorCode.PROTOCOL_ERROR)
-        elif number > self._takes_up_to or len(self.streams) >= self._streams_max:
-            self._reset_number(number, ErrorCode.REFUSED_STREAM)
+            self._reset_by_id(stream_id, ErrorCode.PROTOCOL_ERROR)
+        elif stream_id > self._accepted_stream_id_max or len(self.streams) >= self._streams_max:
+            self._reset_by_id(stream_id, ErrorCode.REFUSED_STREAM)
         else:
-            stream = Stream(number, self.outgoing.stream_window)
+            stream = Stream(stream_id, self.outgoing.stream_window)
             stream.has_ended_there = ended
-            self.streams[number] = stream
+            self.streams[stream_id] = stream
             if request.http_status and self._has_pages:
                 stream.reader = PlainReader(0)
             if request.http_status and not self._has_pages:
@@ -188,11 +197,11 @@ class ServerConnection(Connection[Request]):
     def _take_trailers(self, stream: Stream, ended: bool, trailers: Request) -> None:
         """Handle request trailers. gRPC clients send none, but they still end the stream."""
         if stream.has_ended_there:
-            self._reset(stream, ErrorCode.STREAM_CLOSED)
+            self._reset_for_violation(stream, ErrorCode.STREAM_CLOSED)
         elif not ended or not trailers.is_trailers:
-            self._reset(stream, ErrorCode.PROTOCOL_ERROR)
+            self._reset_for_violation(stream, ErrorCode.PROTOCOL_ERROR)
         else:
             self._take_data(stream.id, frames.END_STREAM, b"")
 
-    def _is_idle(self, number: int) -> bool:
-        return number > self.last_stream or number % 2 == 0
+    def _is_idle(self, stream_id: int) -> bool:
+        return stream_id > self.last_stream or stream_id % 2 == 0

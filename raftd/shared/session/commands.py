@@ -6,7 +6,8 @@ one stream after another, until its result arrives or its deadline passes. Calle
 
 Invariants:
 - A pending command is in exactly one of its session's `unsent` and `sent`; a finished one is in neither.
-- A session is in `_ready` if it has unsent commands, and in `_sessions` if it has any commands.
+- A session is in `_sessions_with_unsent` if it has unsent commands, and in `_sessions` if it has any
+  commands.
 - A command gets exactly one result, unless it is withdrawn. It goes to the session's latest `finish`.
 - A failure is reported as "not done" only if no attempt can have entered the log. A server's "not done"
   covers one attempt, and says nothing about earlier ones.
@@ -72,8 +73,8 @@ class _Session:
     first_outstanding: int = 0
     unsent: dict[int, PendingCommand] = field(default_factory=dict)
     sent: dict[int, PendingCommand] = field(default_factory=dict)
-    # For each command that has any, the number of earlier attempts that may have entered the log.
     uncertain_attempts: dict[int, int] = field(default_factory=dict)
+    """For each command that has any, the number of earlier attempts that may have entered the log."""
 
 
 class PendingCommands:
@@ -84,12 +85,12 @@ class PendingCommands:
         self._limits = limits
         self._totals = totals
         self._sessions: dict[int, _Session] = {}
-        self._ready: OrderedDict[_Session, None] = OrderedDict()
-        self._registering: dict[int, tuple[Callable[[Result], None], str]] = {}
+        self._sessions_with_unsent: OrderedDict[_Session, None] = OrderedDict()
+        self._registrations: dict[int, tuple[Callable[[Result], None], str]] = {}
         """The callback and the user of each pending registration."""
         self._next_registration = 1
         self.drains: list[Drain] = []
-        self._held: dict[tuple[int, int], Result] = {}
+        self._held_results: dict[tuple[int, int], Result] = {}
         """Responses with an unknown outcome from the current stream, by session and number. They are held
         because a draining stream may still deliver a definite result. Their commands remain in `sent`."""
 
@@ -125,25 +126,27 @@ class PendingCommands:
         if stream_number < session.stream_number:
             return
         if session.finish != finish:
-            previous, session.finish, session.stream_number = session.finish, finish, stream_number
-            previous(Written(session.id, (), 0))
+            replaced_finish = session.finish
+            session.finish = finish
+            session.stream_number = stream_number
+            replaced_finish(Written(session.id, (), 0))  # see `Finish`
         if first_outstanding > session.first_outstanding:
             session.first_outstanding = first_outstanding
         unsent, sent, totals = session.unsent, session.sent, self._totals
-        new = {_NUMBER(command): command for command in commands}
-        for waiting in (sent, unsent):
-            for number in waiting.keys() & new.keys():
-                _, kind, request, deadline = waiting[number]
-                waiting[number] = (number, kind, request, max(deadline, _DEADLINE(new.pop(number))))
-        if new:
-            unsent.update(new)
-            self._ready[session] = None
-            self.unsent += len(new)
-            totals.operations += len(new)
-            totals.size += COMMAND_BYTES_OVERHEAD * len(new) + sum(
-                [len(request) for _, _, request, _ in new.values()]
+        new_commands = {_NUMBER(command): command for command in commands}
+        for pending in (sent, unsent):
+            for number in pending.keys() & new_commands.keys():
+                _, kind, request, deadline = pending[number]
+                pending[number] = (number, kind, request, max(deadline, _DEADLINE(new_commands.pop(number))))
+        if new_commands:
+            unsent.update(new_commands)
+            self._sessions_with_unsent[session] = None
+            self.unsent += len(new_commands)
+            totals.operations += len(new_commands)
+            totals.size += COMMAND_BYTES_OVERHEAD * len(new_commands) + sum(
+                [len(request) for _, _, request, _ in new_commands.values()]
             )
-            totals.nearest = min(totals.nearest, *map(_DEADLINE, new.values()))
+            totals.nearest = min(totals.nearest, *map(_DEADLINE, new_commands.values()))
 
     def resume(self, session_id: int, number: int, finish: Finish) -> None:
         """Record that a command, which has not been added yet, may already have entered the log."""
@@ -153,17 +156,17 @@ class PendingCommands:
         """Queue a session registration. Returns its sequence number in session 0, for `withdraw`."""
         number = self._next_registration
         self._next_registration += 1
-        self._registering[number] = finish, user
+        self._registrations[number] = finish, user
         self.take(0, 0, [(number, Kind.REGISTER, b"", deadline)], self._finish_registrations)
         return number
 
     @property
     def is_registering(self) -> bool:
-        return bool(self._registering)
+        return bool(self._registrations)
 
     def _finish_registrations(self, results: Results) -> None:
         for result in each_of(results):
-            finish, _ = self._registering.pop(result.sequence)
+            finish, _ = self._registrations.pop(result.sequence)
             finish(result)
 
     def withdraw(self, session_id: int, number: int) -> None:
@@ -180,58 +183,68 @@ class PendingCommands:
 
     # Sending
 
-    def next_batches(self, now: float, used: int) -> tuple[list[Batch], int]:
+    def next_batches(self, now: float, message_bytes: int) -> tuple[list[Batch], int]:
         """Return unsent commands for the next message, one Batch per session, and the message's new size.
 
-        The commands are marked as sent. `used` is the size of the message so far. Sessions are served
-        round-robin, so that none starves the others.
+        The commands are marked as sent. `message_bytes` is the size of the message so far. Sessions are
+        served round-robin, so that none starves the others.
         """
         batches: list[Batch] = []
         capacity = self._limits.message_operations_max
-        while self._ready and capacity:
-            session = next(iter(self._ready))
-            batch, used = self._next_batch(session, now, used, capacity)
+        while self._sessions_with_unsent and capacity:
+            session = next(iter(self._sessions_with_unsent))
+            batch, message_bytes = self._next_batch(session, now, message_bytes, capacity)
             count = len(batch.kinds)
             if not count and session.unsent:
                 break
             capacity -= count
-            batches += [batch] if session.id else [batch.between(index, index + 1) for index in range(count)]
-            self._ready.pop(session)
+            if session.id:
+                batches.append(batch)
+            else:  # registrations may belong to different users, so each gets its own batch
+                batches += [batch.between(index, index + 1) for index in range(count)]
+            self._sessions_with_unsent.pop(session)
             if session.unsent:
-                self._ready[session] = None
+                self._sessions_with_unsent[session] = None
                 break
-        return batches, used
+        return batches, message_bytes
 
     def user_of(self, batch: Batch) -> str:
         """Return the user of a batch that `next_batches` has just returned."""
-        return (
-            self._sessions[batch.session].user if batch.session else self._registering[batch.sequences[0]][1]
-        )
+        if batch.session:
+            return self._sessions[batch.session].user
+        _, user = self._registrations[batch.sequences[0]]
+        return user
 
-    def _next_batch(self, session: _Session, now: float, used: int, capacity: int) -> tuple[Batch, int]:
+    def _next_batch(
+        self, session: _Session, now: float, message_bytes: int, capacity: int
+    ) -> tuple[Batch, int]:
         """Return up to `capacity` commands of one session that fit in the message, and the message's new
         size.
 
         An empty message gets at least one command, however large.
         """
-        waiting = list(islice(session.unsent.values(), capacity))
-        count_min = 0 if used else 1
-        used += sum([len(request) for _, _, request, _ in waiting]) + COMMAND_BYTES_OVERHEAD * len(waiting)
-        while used > self._limits.message_bytes_max and len(waiting) > count_min:
-            _, _, left_out, _ = waiting.pop()
-            used -= len(left_out) + COMMAND_BYTES_OVERHEAD
-        numbers, kinds, requests, deadlines = zip(*waiting, strict=True) if waiting else [()] * 4
-        left_ms = {deadline: remaining_ms(deadline, now) for deadline in set(deadlines)}
-        if len(waiting) == len(session.unsent):
+        commands = list(islice(session.unsent.values(), capacity))
+        count_min = 0 if message_bytes else 1
+        message_bytes += sum([len(request) for _, _, request, _ in commands]) + COMMAND_BYTES_OVERHEAD * len(
+            commands
+        )
+        while message_bytes > self._limits.message_bytes_max and len(commands) > count_min:
+            _, _, omitted_request, _ = commands.pop()
+            message_bytes -= len(omitted_request) + COMMAND_BYTES_OVERHEAD
+        numbers, kinds, requests, deadlines = zip(*commands, strict=True) if commands else [()] * 4
+        remaining_ms_by_deadline = {deadline: remaining_ms(deadline, now) for deadline in set(deadlines)}
+        if len(commands) == len(session.unsent):
             session.sent.update(session.unsent)
             session.unsent.clear()
         else:
             for number in numbers:
                 session.sent[number] = session.unsent.pop(number)
-        self.sent += len(waiting)
-        self.unsent -= len(waiting)
-        remaining = tuple(map(left_ms.__getitem__, deadlines))
-        return Batch(session.id, session.first_outstanding, numbers, bytes(kinds), requests, remaining), used
+        self.sent += len(commands)
+        self.unsent -= len(commands)
+        timeouts_ms = tuple(map(remaining_ms_by_deadline.__getitem__, deadlines))
+        return Batch(
+            session.id, session.first_outstanding, numbers, bytes(kinds), requests, timeouts_ms
+        ), message_bytes
 
     # Receiving
 
@@ -245,7 +258,7 @@ class PendingCommands:
         results.
         """
         deliveries: list[Ended] = []
-        others: list[Result] = []
+        unpacked_results: list[Result] = []
         for puts in written:
             session = self._sessions.get(puts.session)
             numbers = set(puts.sequences)
@@ -254,18 +267,20 @@ class PendingCommands:
                 summary.served = True
                 deliveries.append((session.finish, puts))
             else:
-                others += puts.results()
-        for session_id, session_results in groupby(chain(results, others), _SESSION):
+                unpacked_results += puts.results()
+        for session_id, session_results in groupby(chain(results, unpacked_results), _SESSION):
             session = self._sessions.get(session_id)
-            if session is not None and (ended := self._receive(session, session_results, now, summary)):
-                deliveries.append((session.finish, ended))
+            if session is not None and (
+                final_results := self._receive_for_session(session, session_results, now, summary)
+            ):
+                deliveries.append((session.finish, final_results))
         return deliveries
 
-    def _receive(
+    def _receive_for_session(
         self, session: _Session, results: Iterable[Result], now: float, summary: ReplySummary
     ) -> list[Result]:
         """Return the final results, and requeue the other commands for a retry."""
-        ended: list[Result] = []
+        final_results: list[Result] = []
         retries: dict[int, PendingCommand] = {}
         for result in results:
             _, number, code, text, _, outcome = result
@@ -281,27 +296,27 @@ class PendingCommands:
                 continue
             elif final.outcome == Outcome.UNKNOWN and self._is_owed(session.id, number):
                 session.sent[number] = command
-                self._held[session.id, number] = result
+                self._held_results[session.id, number] = result
                 continue
             else:
                 summary.unavailable |= final.code == errors.UNAVAILABLE
                 summary.served |= final.code != errors.UNAVAILABLE
                 result = final
             self._totals.size -= len(request) + COMMAND_BYTES_OVERHEAD
-            ended.append(result)
-        self._totals.operations -= len(ended)
-        self.sent -= len(ended) + len(retries)
+            final_results.append(result)
+        self._totals.operations -= len(final_results)
+        self.sent -= len(final_results) + len(retries)
         if retries:
             self.unsent += len(retries)
             session.unsent = retries | session.unsent
-            self._ready[session] = None
+            self._sessions_with_unsent[session] = None
         if session.uncertain_attempts:
-            for _, number, _, _, _, _ in ended:
+            for _, number, _, _, _, _ in final_results:
                 session.uncertain_attempts.pop(number, None)
         if self.drains:
-            self._stop_expecting(session.id, [result.sequence for result in ended])
+            self._stop_expecting(session.id, [result.sequence for result in final_results])
         self._remove_if_idle(session)
-        return ended
+        return final_results
 
     # Draining
 
@@ -310,7 +325,7 @@ class PendingCommands:
         `on_stream_ended`. Registrations are left out, because the next server may be of another lineage."""
         sessions = [session for session in self._sessions.values() if session.id]
         sent = {(session.id, number) for session in sessions for number in session.sent}
-        if len(self.drains) < DRAINING_STREAMS_MAX and (owed := sent.difference(self._held)):
+        if len(self.drains) < DRAINING_STREAMS_MAX and (owed := sent.difference(self._held_results)):
             drain.owed = owed
             self.drains.append(drain)
 
@@ -327,8 +342,10 @@ class PendingCommands:
             if outcome == _DEFINITE:
                 self._remove(session, [number])
                 deliveries.append((session.finish, [result]))
-            elif outcome != Outcome.UNKNOWN and (others := session.uncertain_attempts.pop(number) - 1):
-                session.uncertain_attempts[number] = others
+            elif outcome != Outcome.UNKNOWN:  # this attempt has not entered the log
+                other_attempts = session.uncertain_attempts.pop(number) - 1
+                if other_attempts:
+                    session.uncertain_attempts[number] = other_attempts
         return deliveries + self._release_held(now)
 
     def end_drain(self, drain: Drain, now: float) -> list[Ended]:
@@ -343,12 +360,12 @@ class PendingCommands:
     def _release_held(self, now: float) -> list[Ended]:
         """Process the held responses again. A response stays held while a draining stream may still answer
         its command."""
-        held, self._held = self._held, {}
+        held, self._held_results = self._held_results, {}
         return self.receive(list(held.values()), (), now, ReplySummary(None))
 
     def _stop_expecting(self, session_id: int, numbers: Iterable[int]) -> None:
         for number in numbers:
-            self._held.pop((session_id, number), None)
+            self._held_results.pop((session_id, number), None)
             for drain in self.drains:
                 drain.settle(session_id, number)
 
@@ -364,10 +381,12 @@ class PendingCommands:
                 if not unprocessed:
                     for number in session.sent:
                         session.uncertain_attempts[number] = session.uncertain_attempts.get(number, 0) + 1
-                session.unsent, session.sent = session.sent | session.unsent, {}
-                self._ready[session] = None
-        self.unsent, self.sent = self.unsent + self.sent, 0
-        self._held.clear()
+                session.unsent = session.sent | session.unsent
+                session.sent = {}
+                self._sessions_with_unsent[session] = None
+        self.unsent += self.sent
+        self.sent = 0
+        self._held_results.clear()
 
     def expire(self, now: float) -> list[Ended]:
         """Fail the commands whose deadlines have passed: as not done if no attempt can have run, else as
@@ -377,33 +396,33 @@ class PendingCommands:
         past its number (see `Numbering`), and once a command carrying that value has run, no server executes
         it.
         """
-        due: list[tuple[_Session, list[int]]] = []
+        expired: list[tuple[_Session, list[int]]] = []
         for session in self._sessions.values():
-            waiting = [*session.sent.values(), *session.unsent.values()]
-            numbers = [number for number, _, _, deadline in waiting if deadline <= now]
+            pending = [*session.sent.values(), *session.unsent.values()]
+            numbers = [number for number, _, _, deadline in pending if deadline <= now]
             if numbers:
-                due.append((session, numbers))
-            if len(numbers) < len(waiting):
-                nearest = min(deadline for _, _, _, deadline in waiting if deadline > now)
+                expired.append((session, numbers))
+            if len(numbers) < len(pending):
+                nearest = min(deadline for _, _, _, deadline in pending if deadline > now)
                 self._totals.nearest = min(self._totals.nearest, nearest)
-        return [self._end(session, numbers, *errors.TIMEOUT) for session, numbers in due]
+        return [self._fail(session, numbers, *errors.TIMEOUT) for session, numbers in expired]
 
     def end_all(self, code: int, text: str, body: bytes = b"") -> list[Ended]:
         """Fail all commands with these `failure_fields`, as not done or unknown."""
         return [
-            self._end(session, [*session.sent, *session.unsent], code, text, body=body)
+            self._fail(session, [*session.sent, *session.unsent], code, text, body=body)
             for session in list(self._sessions.values())
         ]
 
     def expire_sessions(self, code: int, text: str) -> list[Ended]:
         """Fail the commands of all sessions, as if those had expired. Registrations remain."""
         return [
-            self._end(session, [*session.sent, *session.unsent], code, text, Outcome.SESSION_EXPIRED)
+            self._fail(session, [*session.sent, *session.unsent], code, text, Outcome.SESSION_EXPIRED)
             for session in list(self._sessions.values())
             if session.id
         ]
 
-    def _end(
+    def _fail(
         self,
         session: _Session,
         numbers: Sequence[int],
@@ -416,7 +435,7 @@ class PendingCommands:
         for number in numbers:
             is_uncertain = number in session.sent or number in session.uncertain_attempts
             outcome = Outcome.UNKNOWN if is_uncertain else if_not_done
-            held = self._held.get((session.id, number))
+            held = self._held_results.get((session.id, number))
             if held is not None and held.outcome == Outcome.UNKNOWN:
                 results.append(held)  # its text may say that the write has happened
             else:
@@ -443,7 +462,7 @@ class PendingCommands:
     def _remove_if_idle(self, session: _Session) -> None:
         """Remove the session if it has no pending commands."""
         if not session.unsent:
-            self._ready.pop(session, None)
+            self._sessions_with_unsent.pop(session, None)
             if not session.sent:
                 del self._sessions[session.id]
 

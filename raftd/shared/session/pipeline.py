@@ -89,14 +89,16 @@ class Pipeline:
         self._gate = gate or ReplyGate()
         self.limits = limits or PipelineLimits()
         self._pending = PendingOperations(self.limits, jitter or _jitter, keep_reads=keep_reads)
-        self._work = trio.Event()
-        # Set when an operation has an earlier deadline than the one that `run` waits for, `_nearest`.
+        self._has_work = trio.Event()
+        """Wakes `_send`, or between streams `wait_for_work`."""
+        self._awaited_deadline = math.inf
+        """The deadline that `run` waits for."""
         self._earlier_deadline = trio.Event()
-        self._nearest = math.inf
+        """Set when an operation has an earlier deadline than that."""
         self._capacity_waiters = Waiters()
         self._stream: MessageStream | None = None
         """The stream that `drive` serves; None between streams."""
-        self._is_busy = False
+        self._is_in_callbacks = False
         """True while callbacks are running. Any operations that they add are sent afterwards."""
         self.queues = CommandQueues()
         self.batching = CommandBatching(
@@ -165,8 +167,8 @@ class Pipeline:
     async def wait_for_work(self) -> None:
         """Wait until an operation is pending. Called between streams by the task that opens them."""
         while not len(self):
-            self._work = trio.Event()
-            await self._work.wait()
+            self._has_work = trio.Event()
+            await self._has_work.wait()
 
     # Commands
 
@@ -293,8 +295,8 @@ class Pipeline:
         """Fail operations at their deadlines, until cancelled."""
         while True:
             self._earlier_deadline = trio.Event()
-            self._nearest = min(self._pending.totals.nearest, self.queues.deadline)
-            with trio.CancelScope(deadline=due_at(self._nearest)):
+            self._awaited_deadline = min(self._pending.totals.nearest, self.queues.deadline)
+            with trio.CancelScope(deadline=due_at(self._awaited_deadline)):
                 await self._earlier_deadline.wait()
             now = current_time()
             self._pending.expire(now)
@@ -314,22 +316,25 @@ class Pipeline:
         """
         assert self._stream is None, "a pipeline drives one stream at a time"
         self._stream = stream
-        end, is_open = DriveResult(), True
+        result = DriveResult()
+        may_still_answer = True
         unread: deque[Reply] = deque() if drain is None else drain.unread
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._send, stream)
-                end = await self._receive(stream, leave_when_unavailable, unread)
-                is_open = end.unavailable or (end.not_leader is not None and end.not_leader.has_pending)
+                result = await self._receive(stream, leave_when_unavailable, unread)
+                may_still_answer = result.unavailable or (
+                    result.not_leader is not None and result.not_leader.has_pending
+                )
                 nursery.cancel_scope.cancel()
         finally:
             self._stream = None
             self.batching.on_stream_ended()
-            if drain is not None and is_open:
+            if drain is not None and may_still_answer:
                 self._pending.commands.begin_drain(drain)
-            self._pending.on_stream_ended(unprocessed=_is_unread(end))
+            self._pending.on_stream_ended(unprocessed=_was_never_read(result))
             self._on_capacity_freed()
-        return end
+        return result
 
     async def drain(self, stream: MessageStream, drain: Drain) -> None:
         """Receive the results that are still expected on a stream after `drive`, while the next stream is
@@ -354,7 +359,7 @@ class Pipeline:
         # If sending fails, `_receive` gets the same error after it has processed all earlier replies.
         with suppress(StreamEnded, Status):
             while True:
-                self._work = trio.Event()
+                self._has_work = trio.Event()
                 now = current_time()
                 is_due = self._is_due() or self.batching.delay.is_over(now, self._count_unsent())
                 if is_due and (request := self._next_request(now)) is not None:
@@ -367,7 +372,7 @@ class Pipeline:
                 with trio.CancelScope(
                     deadline=paused_until if paused_until > now else self.batching.delay.due_at
                 ) as self._send_timer:
-                    await self._work.wait()
+                    await self._has_work.wait()
                 if self._send_timer.cancelled_caught:
                     # This process may have been descheduled: first read what has arrived meanwhile.
                     await trio.lowlevel.checkpoint()
@@ -395,10 +400,10 @@ class Pipeline:
                 self._send_timer.deadline = math.inf
         self._fill_gathered(now)
         commands = self._pending.commands
-        ahead = commands.sent
+        in_flight_before = commands.sent
         request = self._pending.next_request(now)
-        if commands.sent > ahead:
-            self.batching.on_sent(now, ahead)
+        if commands.sent > in_flight_before:
+            self.batching.on_sent(now, in_flight_before)
         return request
 
     def _fill_gathered(self, now: float) -> None:
@@ -406,13 +411,13 @@ class Pipeline:
             self._fill(self.queues.take_gathering(), now)
 
     def _fill(self, queues: dict[CommandQueue, None], now: float) -> None:
-        was_busy, self._is_busy = self._is_busy, True
+        was_in_callbacks, self._is_in_callbacks = self._is_in_callbacks, True
         try:
             for queue in queues:
                 if queue.fill(now):
                     self.queues.blocked[queue] = None
         finally:
-            self._is_busy = was_busy
+            self._is_in_callbacks = was_in_callbacks
 
     async def _receive(
         self, stream: MessageStream, leave_when_unavailable: bool, unread: deque[Reply]
@@ -421,68 +426,70 @@ class Pipeline:
 
         A reply that arrives alone is processed by the connection's callback, without waking this task.
         The task gets replies that arrive together, and yields between them; it also gets a reply that the
-        gate holds back. `take` cannot return from this function, so it leaves the reason to stop in `ends`.
-        Replies wait for the task in `unread`, which outlasts a cancellation.
+        gate holds back. `process` cannot return from this function, so it leaves the reason to stop in
+        `reasons_to_stop`. Replies wait for the task in `unread`, which outlasts a cancellation.
         """
-        served = False
-        ends: list[DriveResult] = []
+        has_served = False
+        reasons_to_stop: list[DriveResult] = []
 
-        def take(reply: Reply) -> None:
-            nonlocal served
-            now, sent = current_time(), self._pending.commands.sent
-            self._is_busy = True
+        def process(reply: Reply) -> None:
+            nonlocal has_served
+            now = current_time()
+            in_flight_before = self._pending.commands.sent
+            self._is_in_callbacks = True
             try:
                 summary = self._pending.receive(reply, now)
             finally:
-                self._is_busy = False
-            self.batching.on_answered(now, sent - self._pending.commands.sent)
-            served = served or summary.served
+                self._is_in_callbacks = False
+            self.batching.on_answered(now, in_flight_before - self._pending.commands.sent)
+            has_served = has_served or summary.served
             self.replies_served += summary.served
             self._on_capacity_freed()
             if summary.not_leader is not None:
-                ends.append(DriveResult(not_leader=summary.not_leader, served=served))
+                reasons_to_stop.append(DriveResult(not_leader=summary.not_leader, served=has_served))
             elif summary.unavailable and leave_when_unavailable:
-                ends.append(DriveResult(unavailable=True, served=served))
+                reasons_to_stop.append(DriveResult(unavailable=True, served=has_served))
             elif summary.unavailable or summary.again:
-                self._work.set()
+                self._has_work.set()
 
         def handle_single(replies: Sequence[Reply]) -> Sequence[Reply] | None:
             if len(replies) > 1 or not self._gate.admits(replies[0]):
                 unread.extend(replies)
                 return ()
-            take(replies[0])
-            return () if ends else None
+            process(replies[0])
+            return () if reasons_to_stop else None
 
         try:
-            while not ends:
+            while not reasons_to_stop:
                 await stream.pass_all(handle_single)
                 while unread:
-                    await self._wait_at_gate(stream, unread, take)
-                    take(unread.popleft())
-                    if ends:
+                    await self._wait_at_gate(stream, unread, process)
+                    process(unread.popleft())
+                    if reasons_to_stop:
                         break
                     # Let the callers send their next operations before the next reply is processed.
                     await trio.lowlevel.checkpoint()
         except StreamEnded:
-            return DriveResult(served=served)
+            return DriveResult(served=has_served)
         except Status as error:
-            return DriveResult(error=error, served=served)
-        return ends[0]
+            return DriveResult(error=error, served=has_served)
+        return reasons_to_stop[0]
 
     async def _wait_at_gate(
-        self, stream: MessageStream, unread: deque[Reply], take: Callable[[Reply], None]
+        self, stream: MessageStream, unread: deque[Reply], process: Callable[[Reply], None]
     ) -> None:
         """Wait until the gate admits the first unread reply. Successful registrations pass meanwhile, even
         from later replies: they show no state, and a session's first write would otherwise wait twice."""
-        commands, searched = self._pending.commands, 0
+        commands = self._pending.commands
+        replies_searched = 0
         while not self._gate.admits(unread[0]):
-            while commands.is_registering and searched < len(unread):
-                results = results_of(unread[searched])
-                if registered := [
+            while commands.is_registering and replies_searched < len(unread):
+                results = results_of(unread[replies_searched])
+                if registrations := [
                     result for result in results if not result.session and result.code == errors.OK
                 ]:
-                    take(encode_reply(registered))
-                searched += 1
+                    process(encode_reply(registrations))
+                replies_searched += 1
             with trio.move_on_after(POLL_S):  # a registration may begin at any time
                 has_received = False
                 if commands.is_registering:
@@ -499,8 +506,8 @@ class Pipeline:
         if at_once:
             self._send_now()
         else:
-            self._work.set()
-        if min(self._pending.totals.nearest, self.queues.deadline) < self._nearest:
+            self._has_work.set()
+        if min(self._pending.totals.nearest, self.queues.deadline) < self._awaited_deadline:
             self._earlier_deadline.set()
 
     def _send_now(self) -> None:
@@ -510,24 +517,24 @@ class Pipeline:
         have to wait: for a stream that is not writable, for a backoff, or for the batching timer, which the
         last line starts.
 
-        Nothing is sent while `_is_busy`, because the caller is then one of several callbacks that run in a
-        row, and the operations that they add should share one message.
+        Nothing is sent while `_is_in_callbacks`, because the caller is then one of several callbacks that run
+        in a row, and the operations that they add should share one message.
 
         Between streams, the commands still move from their sessions' queues into the pipeline. A queue fails
         a late command as not done, and only the pipeline knows that a resumed command may have run already.
         """
-        if self._is_busy:
+        if self._is_in_callbacks:
             return
         if self._stream is None:
             while self.queues.gathering:
                 self._fill_gathered(current_time())
             if len(self):
-                self._work.set()
+                self._has_work.set()
             return
         while self._is_due():
             request = self._next_request(current_time()) if self._stream.is_writable() else None
             if request is None:
-                self._work.set()  # `_send` waits for the stream, or for the backoff to end
+                self._has_work.set()  # `_send` waits for the stream, or for the backoff to end
                 return
             try:
                 self._stream.offer(request)
@@ -536,21 +543,21 @@ class Pipeline:
         self._start_batch_timer()
 
     def _on_capacity_freed(self) -> None:
-        if self.queues.blocked and not self._is_busy:
+        if self.queues.blocked and not self._is_in_callbacks:
             self._fill(self.queues.take_blocked(), current_time())
         self._send_now()
-        free = self.limits.operations_max - self._pending.totals.operations
-        if free > 0:
-            self._capacity_waiters.unpark(count=free)
+        free_slots = self.limits.operations_max - self._pending.totals.operations
+        if free_slots > 0:
+            self._capacity_waiters.unpark(count=free_slots)
 
 
-def _is_unread(end: DriveResult) -> bool:
+def _was_never_read(result: DriveResult) -> bool:
     """True if no server read anything from the stream: there was no connection, no such service, or the
     credentials were rejected."""
-    if end.served or end.error is None:
+    if result.served or result.error is None:
         return False
-    is_refused = errors.needs_login(end.error)
-    return is_refused or never_sent(end.error) or end.error.code == errors.UNIMPLEMENTED
+    is_refused = errors.needs_login(result.error)
+    return is_refused or never_sent(result.error) or result.error.code == errors.UNIMPLEMENTED
 
 
 def _jitter() -> float:

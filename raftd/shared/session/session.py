@@ -99,6 +99,7 @@ class _Command:
     registration: _Registration | None = None
     number = 0
     expired_sessions = 0
+    """How many sessions have expired while this command was waiting in them."""
 
     def __init__(
         self,
@@ -153,10 +154,12 @@ class Session(CommandQueue):
         self._pipeline = pipeline
         self._limits = limits or SessionLimits()
         self._registration: _Registration | None = None
-        self._registered: trio.Event | None = None
-        """Set while a registration is in flight."""
+        self._registration_done: trio.Event | None = None
+        """The event for the end of the registration that is in flight; None if there is none."""
         self._queue: dict[_Command, None] = {}
+        """The commands that have no number yet, in order."""
         self._window_bytes = 0
+        """The total size of the commands that have a number, but no result."""
 
     @property
     def id(self) -> int:
@@ -180,7 +183,8 @@ class Session(CommandQueue):
         """Give up the session, because the cluster has another lineage now. Call this between streams, and
         only if no other session uses the pipeline. Commands that may have run fail as unknown, and the others
         are retried in a new session."""
-        self._registration, self.cluster_id = None, 0
+        self._registration = None
+        self.cluster_id = 0
         self._pipeline.expire_sessions(*OTHER_LINEAGE)
 
     def begin(
@@ -208,9 +212,13 @@ class Session(CommandQueue):
     def begin_all(self, commands: Sequence[NewCommand]) -> int:
         """Start as many commands as need not wait for capacity, in order, and return their number."""
         bytes_max = self._pipeline.limits.request_bytes_max
+        # Stop before the first request that is too large.
         sizes = list(takewhile(bytes_max.__ge__, [len(request) for _, request, _, _ in commands]))
-        queued, queued_bytes = len(self._queue), self._pipeline.queues.size_bytes
-        count = how_many_fit(sizes, lambda size, count: self._has_room(size + queued_bytes, count + queued))
+        queued_count = len(self._queue)
+        queued_bytes = self._pipeline.queues.size_bytes
+        count = how_many_fit(
+            sizes, lambda size, count: self._has_room(size + queued_bytes, count + queued_count)
+        )
         self._enqueue([_Command(self, *command) for command in commands[:count]])
         return count
 
@@ -226,8 +234,8 @@ class Session(CommandQueue):
         If the server does not answer by `deadline`, the session is left to expire.
         """
         with trio.CancelScope(deadline=deadline):
-            if self._registered is not None:
-                await self._registered.wait()
+            if self._registration_done is not None:
+                await self._registration_done.wait()
         registration, self._registration = self._registration, None
         if registration is not None and self._pipeline.refusal is None:
             await result_of(partial(self._begin_closing, registration, deadline))
@@ -243,17 +251,15 @@ class Session(CommandQueue):
 
     # The queue
 
-    def _enqueue(self, commands: list[_Command], *, first: bool = False) -> None:
+    def _enqueue(self, commands: list[_Command], *, at_front: bool = False) -> None:
         if commands:
             added = dict.fromkeys(commands)
-            if first:
+            if at_front:
                 self._queue = added | self._queue
             else:
                 self._queue |= added
-            size, deadline = (
-                sum([command.size for command in commands]),
-                min([command.deadline for command in commands]),
-            )
+            size = sum([command.size for command in commands])
+            deadline = min([command.deadline for command in commands])
             self._pipeline.gather(self, len(commands), size, deadline)
 
     def _dequeue(self, commands: list[_Command]) -> list[_Command]:
@@ -275,35 +281,36 @@ class Session(CommandQueue):
         """
         if self._pipeline.refusal is not None:
             self.end_all(*self._pipeline.refusal)
-        idle = None if self._window_bytes else self._registration
-        if idle is not None and now - idle.used_at > SESSION_TRUSTED_S:
+        idle_registration = None if self._window_bytes else self._registration
+        if idle_registration is not None and now - idle_registration.used_at > SESSION_TRUSTED_S:
             self._registration = None
         if self._registration is None:
             self._register(now)
             return bool(self._queue)
-        fitting: list[_Command] = []
-        late: list[_Command] = []
+        fitting_commands: list[_Command] = []
+        late_commands: list[_Command] = []
         size = 0
         for command in self._queue:
             if command.deadline <= now:
-                late.append(command)
-            elif self._has_room(size := size + command.size, len(fitting) + 1):
-                fitting.append(command)
-            else:
+                late_commands.append(command)
+                continue
+            size += command.size
+            if not self._has_room(size, len(fitting_commands) + 1):
                 break  # later ones wait too, so that small requests cannot starve a large one
-        if fitting:
-            self._submit(self._registration, self._dequeue(fitting))
-        self._end(late, _TIMED_OUT)
+            fitting_commands.append(command)
+        if fitting_commands:
+            self._submit(self._registration, self._dequeue(fitting_commands))
+        self._fail_queued(late_commands, _TIMED_OUT)
         return bool(self._queue)
 
     def expire(self, now: float) -> float:
-        self._end([command for command in self._queue if command.deadline <= now], _TIMED_OUT)
+        self._fail_queued([command for command in self._queue if command.deadline <= now], _TIMED_OUT)
         return min([math.inf, *[command.deadline for command in self._queue]])
 
     def end_all(self, code: int, text: str, body: bytes = b"") -> None:
-        self._end(list(self._queue), _not_done(code, text, body))
+        self._fail_queued(list(self._queue), _not_done(code, text, body))
 
-    def _end(self, commands: list[_Command], result: Result) -> None:
+    def _fail_queued(self, commands: list[_Command], result: Result) -> None:
         for command in commands:
             if command in self._queue:  # an earlier callback may have withdrawn it
                 self._dequeue([command])
@@ -315,13 +322,11 @@ class Session(CommandQueue):
         """True if the window and the pipeline can take `count` more commands of `size` bytes in total. A
         single command may exceed the window's bytes if it is alone, or it could never be sent."""
         limits = self._limits
+        is_alone = count == 1 and self._window_bytes == 0
         return (
             self._registration is not None
             and len(self._registration.numbering) + count <= limits.window_operations_max
-            and (
-                (count == 1 and self._window_bytes == 0)
-                or self._window_bytes + size <= limits.window_bytes_max
-            )
+            and (is_alone or self._window_bytes + size <= limits.window_bytes_max)
             and self._pipeline.has_capacity(size, count)
         )
 
@@ -350,7 +355,7 @@ class Session(CommandQueue):
             self._window_bytes -= command.size
         return commands
 
-    def _on_results(self, registration: _Registration, ended: Results) -> None:
+    def _on_results(self, registration: _Registration, final_results: Results) -> None:
         """Pass final results to their callers, and queue the commands of an expired session again.
 
         All numbers are settled before the first callback runs, so that a command which the callback adds
@@ -361,7 +366,7 @@ class Session(CommandQueue):
         new number in a new session. The command returns to the front of the queue, ahead of the commands that
         arrived after it.
         """
-        results = each_of(ended)
+        results = each_of(final_results)
         commands = self._settle(registration, [result.sequence for result in results])
         # A refused command may not have renewed the session, so it does not count as a use. A command with an
         # unknown outcome counts, because it may still run until a later command of the same session has.
@@ -379,23 +384,27 @@ class Session(CommandQueue):
                 retries.append(command)
             else:
                 command.finish(_not_done(errors.UNAVAILABLE, "clientctl: the session expired repeatedly"))
-        self._enqueue(retries, first=True)
+        self._enqueue(retries, at_front=True)
 
     # Registering
 
     def _register(self, now: float) -> None:
         """Start a registration for all queued commands, unless one is in flight. Its timeout derives from the
         first command's deadline, but it continues if that command is withdrawn."""
-        if self._queue and self._registered is None and self._pipeline.has_capacity(COMMAND_BYTES_OVERHEAD):
-            self._registered = trio.Event()
+        if (
+            self._queue
+            and self._registration_done is None
+            and self._pipeline.has_capacity(COMMAND_BYTES_OVERHEAD)
+        ):
+            self._registration_done = trio.Event()
             left_s = max(next(iter(self._queue)).deadline - now, self._limits.registration_timeout_min_s)
             ends_at = now + min(left_s, self._limits.registration_timeout_max_s)
             self._pipeline.register(ends_at, self._on_registered, self._user)
 
     def _on_registered(self, result: Result) -> None:
-        assert self._registered is not None, "no registration is in flight"
-        self._registered.set()
-        self._registered = None
+        assert self._registration_done is not None, "no registration is in flight"
+        self._registration_done.set()
+        self._registration_done = None
         if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
             registered = Registered.FromString(result.body)
             self._registration = _Registration(registered.session, self._on_results)

@@ -168,9 +168,9 @@ def host_port(value: str) -> str:
 
 def url(value: str) -> str:
     """Parse http://HOST:PORT or https://HOST:PORT, dropping a trailing slash."""
-    scheme, _, rest = value.removesuffix("/").partition("://")
+    scheme, _, address = value.removesuffix("/").partition("://")
     try:
-        return f"{choice('http', 'https')(scheme)}://{host_port(rest)}"
+        return f"{choice('http', 'https')(scheme)}://{host_port(address)}"
     except ValueError:
         raise ValueError("http://HOST:PORT") from None
 
@@ -190,7 +190,7 @@ def member_urls(value: str) -> tuple[tuple[str, str], ...]:
     if not any(name for name, _, _ in parts) or not all(equals for _, equals, _ in parts):
         raise ValueError("NAME=http://HOST:PORT for each member, separated by commas")
     members = [(name, client_url(address)) for name, _, address in parts]
-    return tuple(member for member in members if member[0])
+    return tuple((name, address) for name, address in members if name)
 
 
 @dataclass(frozen=True)
@@ -309,8 +309,8 @@ def load[C: Configuration](
             try:
                 values[declared.name] = declared.metadata["parse"](given[flag].value)
             except ValueError as error:
-                shown = "" if declared.metadata["is_secret"] else f", not {shortened(given[flag].value)}"
-                problems.append(f"{given[flag].where} must be {error}{shown}")
+                value_note = "" if declared.metadata["is_secret"] else f", not {shortened(given[flag].value)}"
+                problems.append(f"{given[flag].where} must be {error}{value_note}")
         elif _is_required(declared):
             alternatives = f"set {variable(program, flag)}, or {flag} in the --config-file"
             problems.append(f"--{flag} is missing; specify it, or {alternatives}")
@@ -328,7 +328,7 @@ def changed(configuration: Configuration) -> dict[str, str]:
     """Return the options that differ from their defaults, by flag, for the startup log line."""
     values = {declared: getattr(configuration, declared.name) for declared in _options_of(configuration)}
     return {
-        declared.metadata["flag"]: "***" if declared.metadata["is_secret"] else _shown(value)
+        declared.metadata["flag"]: "***" if declared.metadata["is_secret"] else _value_text(value)
         for declared, value in values.items()
         if value != declared.default
     }
@@ -337,7 +337,7 @@ def changed(configuration: Configuration) -> dict[str, str]:
 def listening_flag(configuration: Configuration, address: str) -> str | None:
     """Return the flag that makes the program listen on `address`, or None if no flag names it."""
     for flag, declared in _fields_of(configuration).items():
-        values = _shown(getattr(configuration, declared.name)).split(",")
+        values = _value_text(getattr(configuration, declared.name)).split(",")
         if flag.startswith("listen-") and any(value.endswith(address) for value in values):
             return flag
     return None
@@ -361,15 +361,17 @@ def _fields_of(configuration: Configuration | type[Configuration]) -> _Fields:
 
 
 def _as_option(declared: dataclasses.Field[Any]) -> Option:
-    about = declared.metadata
-    return Option(about["parse"], about["parse"] is boolean, about["is_secret"], about["is_never_empty"])
+    metadata = declared.metadata
+    return Option(
+        metadata["parse"], metadata["parse"] is boolean, metadata["is_secret"], metadata["is_never_empty"]
+    )
 
 
 def _is_required(declared: dataclasses.Field[Any]) -> bool:
     return declared.default is dataclasses.MISSING
 
 
-def _shown(value: Any) -> str:
+def _value_text(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if not isinstance(value, tuple):
@@ -384,24 +386,24 @@ def _help(program: str, about: str, kind: type[Configuration]) -> str:
     for heading, options in grouped_options(kind).items():
         parts.append("\n".join([f"{heading}:", *(_option_help(program, declared) for declared in options)]))
     parts.append("This program:\n  -h, --help\n      Show this help.\n  --version\n      Show the version.")
-    sources = (
+    sources_text = (
         "Each flag can also be set as an environment variable or, without its leading dashes, as a key in "
         "the TOML file. Flags take precedence over variables, variables over the file, and the file over "
         f"the defaults. A variable such as {variable(program, 'default-log-level')} changes only the "
         "default."
     )
-    return "\n\n".join([*parts, _wrapped(sources)])
+    return "\n\n".join([*parts, _wrapped(sources_text)])
 
 
 def _option_help(program: str, declared: dataclasses.Field[Any]) -> str:
-    about = declared.metadata
-    usage = about["flag"] if about["parse"] is boolean else f"{about['flag']} {about['metavar']}"
+    metadata = declared.metadata
+    usage = metadata["flag"] if metadata["parse"] is boolean else f"{metadata['flag']} {metadata['metavar']}"
     default = ""
     if _is_required(declared):
         default = "required; "
     elif declared.default not in (None, (), ""):
-        default = f"default: {_shown(declared.default)}; "
-    description = f"{about['help']} [{default}{variable(program, about['flag'])}]"
+        default = f"default: {_value_text(declared.default)}; "
+    description = f"{metadata['help']} [{default}{variable(program, metadata['flag'])}]"
     return f"  --{usage}\n{_wrapped(description, indent=' ' * 6)}"
 
 

@@ -77,7 +77,7 @@ class Foreign:
         return flag
 
 
-NOTHING_FOREIGN: Final = Foreign("", {}, {}, {}, {})
+NOTHING_FOREIGN: Final = Foreign(prefix="", renamed={}, sections={}, without_effect={}, refused={})
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,20 +121,20 @@ def respelled(problem: str, given: Mapping[str, Given], flags: Iterable[str]) ->
     flags themselves are matched, so the message can be worded freely.
     """
     pattern = rf"(?<![\w-])--({'|'.join(sorted(set(flags) - {'config-file'}))})(?![\w-])"
-    model = next((given[flag] for flag in re.findall(pattern, problem) if flag in given), None)
-    if model is None:
+    first_given = next((given[flag] for flag in re.findall(pattern, problem) if flag in given), None)
+    if first_given is None:
         return problem
     named_files: set[Path | None] = set()
 
-    def spelled(flag_match: re.Match[str]) -> str:
+    def spelling_of(flag_match: re.Match[str]) -> str:
         setting = given.get(flag_match[1])
         if setting is None:
-            return model.spell(flag_match[1])
+            return first_given.spell(flag_match[1])
         is_file_named = setting.file in named_files
         named_files.add(setting.file)
         return setting.name if is_file_named else setting.where
 
-    return re.sub(pattern, spelled, problem)
+    return re.sub(pattern, spelling_of, problem)
 
 
 class Sources:
@@ -156,7 +156,7 @@ class Sources:
         self.ignored: dict[str, str] = {}
         self.problems: list[str] = []
         self._flags = (*options, *foreign.flags)
-        self._looked_up: set[str] = set()
+        self._variables_looked_up: set[str] = set()
 
     def read(self, arguments: Sequence[str], environ: Mapping[str, str]) -> None:
         """Read all sources, unless `--help` or `--version` is given. Raises ConfigurationError for a file
@@ -168,31 +168,33 @@ class Sources:
         self._read_environment(environ, self._program, self._options)
         self._read_environment(environ, foreign.prefix, ["config-file", *foreign.beside_file])
         self._read_environment(environ, foreign.file_prefix, self._flags)
-        if file := self.given.get("config-file", Given("", "")).value:
-            self._read_file(Path(file))
+        config_file = self.given.get("config-file")
+        if config_file is not None and config_file.value:
+            self._read_file(Path(config_file.value))
         else:
             self._read_environment(environ, foreign.prefix, self._flags)
         self._drop_foreign_options()
         self._refuse_empty_secrets(environ)
         if foreign.prefix:
             for name, value in environ.items():
-                is_unread = name.startswith(f"{foreign.prefix}_") and name not in self._looked_up
+                is_unread = name.startswith(f"{foreign.prefix}_") and name not in self._variables_looked_up
                 if is_unread and value and not is_service_link(name, value):
                     self._note_unread_variable(name, value)
         self._read_environment(environ, f"{self._program}_default", self._options.keys() - {"config-file"})
 
     # Flags and variables.
 
-    def _read_arguments(self, rest: list[str]) -> None:
+    def _read_arguments(self, remaining: list[str]) -> None:
         foreign = self._foreign
-        while rest:
-            argument = "--help" if rest[0] == "-h" else rest[0]
-            del rest[0]
+        while remaining:
+            argument = remaining.pop(0)
+            if argument == "-h":
+                argument = "--help"
             # Accept a single dash too, as Go programs do.
             has_one_dash = bool(foreign.prefix) and len(argument) > 2 and argument[0] == "-"
             if not (argument.startswith("--") or has_one_dash):
-                instead = foreign.subcommands.get(argument, f"see {self._program} --help")
-                self.problems.append(f"unexpected argument {shortened(argument)}; {instead}")
+                advice = foreign.subcommands.get(argument, f"see {self._program} --help")
+                self.problems.append(f"unexpected argument {shortened(argument)}; {advice}")
                 if argument in foreign.subcommands:
                     return  # the flags that follow are the subcommand's
                 continue
@@ -201,7 +203,7 @@ class Sources:
             if flag in ("help", "version"):
                 self.given[flag] = Given("", argument)
                 return
-            text = value if equals else self._take_value(flag, rest)
+            text = value if equals else self._take_value(flag, remaining)
             if flag not in self._options and flag not in foreign:
                 suggestion = self._suggestion(flag, "--")
                 self.problems.append(f"unknown flag --{flag}{suggestion}; see {self._program} --help")
@@ -210,30 +212,31 @@ class Sources:
             else:
                 self.given[flag] = Given(text, f"--{name}")  # as in etcd, the last one counts
 
-    def _take_value(self, flag: str, rest: list[str]) -> str | None:
+    def _take_value(self, flag: str, remaining: list[str]) -> str | None:
         """Remove the value of a flag from the following arguments. Return None if it is missing."""
         option = self._options.get(flag)
         if option is None:
-            return rest.pop(0) if rest and not rest[0].startswith("-") else "true"
+            return remaining.pop(0) if remaining and not remaining[0].startswith("-") else "true"
         if option.is_boolean:
-            return rest.pop(0) if rest and option.accepts(rest[0]) else "true"
-        return rest.pop(0) if rest and not rest[0].startswith("--") else None
+            return remaining.pop(0) if remaining and option.accepts(remaining[0]) else "true"
+        return remaining.pop(0) if remaining and not remaining[0].startswith("--") else None
 
     def _read_environment(self, environ: Mapping[str, str], prefix: str, flags: Iterable[str]) -> None:
         """Add these flags' values from the environment, unless they are already given."""
         if not prefix:
             return
         for flag in flags:
-            name, known = variable(prefix, flag), self._foreign.renamed.get(flag, flag)
-            self._looked_up.add(name)
+            name = variable(prefix, flag)
+            own_flag = self._foreign.renamed.get(flag, flag)
+            self._variables_looked_up.add(name)
             value = environ.get(name)
             if flag in self._foreign.from_files:
-                self._looked_up.add(f"{name}_FILE")
-                if known not in self.given and (in_file := value_in_file(f"{name}_FILE", environ)):
-                    name, value = f"{name}_FILE", in_file
+                self._variables_looked_up.add(f"{name}_FILE")
+                if own_flag not in self.given and (file_value := value_in_file(f"{name}_FILE", environ)):
+                    name, value = f"{name}_FILE", file_value
             # As in etcd, most empty variables count as unset.
-            if known not in self.given and value is not None and (value or self._is_never_empty(known)):
-                self.given[known] = Given(value, name, lambda other: variable(prefix, other))
+            if own_flag not in self.given and value is not None and (value or self._is_never_empty(own_flag)):
+                self.given[own_flag] = Given(value, name, lambda other: variable(prefix, other))
 
     def _is_never_empty(self, flag: str) -> bool:
         return flag in self._options and self._options[flag].is_never_empty
@@ -258,19 +261,21 @@ class Sources:
         foreign = self._foreign
         key = name.removeprefix(f"{foreign.file_prefix}_").removeprefix(f"{foreign.prefix}_")
         flag = key.lower().replace("_", "-")
-        bare = flag.removesuffix("-file")
-        if name == variable(foreign.prefix, flag) and (flag in self._flags or bare in foreign.from_files):
+        flag_without_file = flag.removesuffix("-file")
+        if name == variable(foreign.prefix, flag) and (
+            flag in self._flags or flag_without_file in foreign.from_files
+        ):
             self.ignored[name] = OVERRULED
             return
-        close = [
+        similar_flags = [
             match
-            for spelling in (flag, bare)
+            for spelling in (flag, flag_without_file)
             for match in difflib.get_close_matches(spelling, self._flags, n=1, cutoff=_TYPO_SIMILARITY)
         ]
-        meant = foreign.misnomers.get(flag, close[0] if close else "")
-        hint = f" (did you mean {variable(foreign.prefix, meant)}?)" if meant else ""
-        is_in_force = foreign.renamed.get(meant, meant) in self.given
-        if meant in foreign.restrictions and not is_in_force and value.lower() not in SWITCHED_OFF:
+        intended_flag = foreign.misnomers.get(flag, similar_flags[0] if similar_flags else "")
+        hint = f" (did you mean {variable(foreign.prefix, intended_flag)}?)" if intended_flag else ""
+        is_in_force = foreign.renamed.get(intended_flag, intended_flag) in self.given
+        if intended_flag in foreign.restrictions and not is_in_force and value.lower() not in SWITCHED_OFF:
             self.problems.append(f"unknown variable {name}{hint}; remove or correct it")
         else:
             self.ignored[name] = f"there is no such variable{hint}"
@@ -280,7 +285,8 @@ class Sources:
         as unset."""
         foreign = self._foreign
         for flag, setting in list(self.given.items()):
-            option, source = self._options.get(flag), setting.where.removeprefix("--")
+            option = self._options.get(flag)
+            source = setting.where.removeprefix("--")
             if option is None:
                 del self.given[flag]
                 if setting.value.lower() in SWITCHED_OFF:
@@ -300,24 +306,26 @@ class Sources:
     # The file.
 
     def _read_file(self, file: Path) -> None:
-        foreign, (keys, is_yaml) = self._foreign, read_options(file)
+        foreign = self._foreign
+        keys, is_yaml = read_options(file)
         is_foreign = is_yaml and bool(foreign.prefix)
         if is_foreign:
             self._drop_overruled_flags()
         spell = foreign.key_of if is_foreign else str
-        in_file: dict[str, Given] = {}
-        for name, key, value in _flat(keys, foreign.sections, ignores_case=is_foreign):
-            flag, where = foreign.renamed.get(key, key), f"{name} in {file}"
+        file_settings: dict[str, Given] = {}
+        for name, key, value in _flattened_settings(keys, foreign.sections, ignores_case=is_foreign):
+            flag = foreign.renamed.get(key, key)
+            where = f"{name} in {file}"
             if (flag not in self._options and flag not in foreign) or flag == "config-file":
                 self._note_unknown_key(key, where, is_foreign=is_foreign)
             elif (text := self._as_text(flag, value, is_foreign=is_foreign)) is None:
                 self.problems.append(
                     f"{where} must be a string, a whole number, true, false or an array of strings"
                 )
-            elif text or flag not in in_file:  # an empty value must not lift a restriction
-                in_file[flag] = Given(text, name, spell, file)
-        self.given = in_file | {
-            flag: replace(given, overrides=in_file.get(flag)) for flag, given in self.given.items()
+            elif text or flag not in file_settings:  # an empty value must not lift a restriction
+                file_settings[flag] = Given(text, name, spell, file)
+        self.given = file_settings | {
+            flag: replace(given, overrides=file_settings.get(flag)) for flag, given in self.given.items()
         }
 
     def _drop_overruled_flags(self) -> None:
@@ -354,26 +362,26 @@ class Sources:
         return "true" if option is None else None
 
     def _suggestion(self, name: str, dashes: str) -> str:
-        close = difflib.get_close_matches(self._synonyms.get(name, name), self._options, n=1)
-        return f" (did you mean {dashes}{close[0]}?)" if close else ""
+        similar_flags = difflib.get_close_matches(self._synonyms.get(name, name), self._options, n=1)
+        return f" (did you mean {dashes}{similar_flags[0]}?)" if similar_flags else ""
 
 
-def _flat(
+def _flattened_settings(
     keys: Mapping[str, Any], sections: Mapping[str, str], *, ignores_case: bool
 ) -> Iterator[tuple[str, str, Any]]:
     """Yield each setting's path in the file, its name as a flag, and its value. Settings in sections come
     last, so that they override a top-level key of the same name, which etcd ignores."""
-    folded = str.lower if ignores_case else str
-    for key, value in sorted(keys.items(), key=lambda item: folded(item[0]) in sections):
-        prefix = sections.get(folded(key))
+    fold_case = str.lower if ignores_case else str
+    for key, value in sorted(keys.items(), key=lambda item: fold_case(item[0]) in sections):
+        prefix = sections.get(fold_case(key))
         if prefix is None or not isinstance(value, dict):
-            yield key, folded(key), value
+            yield key, fold_case(key), value
             continue
-        for inner, nested in value.items():
-            if nested not in (None, []):
-                name = as_written(inner)
+        for inner_key, inner_value in value.items():
+            if inner_value not in (None, []):
+                name = as_written(inner_key)
                 # Some installers write the flag's whole name, prefix included.
-                yield f"{key}.{name}", prefix + folded(name).removeprefix(prefix), nested
+                yield f"{key}.{name}", prefix + fold_case(name).removeprefix(prefix), inner_value
 
 
 def variable(program: str, flag: str) -> str:

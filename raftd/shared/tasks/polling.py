@@ -51,9 +51,9 @@ class _EpollWaiter:
             self._epoll.unregister(watched)
 
     def serve(self) -> bool:
-        found = [] if self._epoll.closed else self._epoll.poll(0, _SOCKETS_PER_ROUND)
-        self._ready(found)
-        return bool(found)
+        readable = [] if self._epoll.closed else self._epoll.poll(0, _SOCKETS_PER_ROUND)
+        self._ready(readable)
+        return bool(readable)
 
     async def _run(self) -> None:
         try:
@@ -97,12 +97,14 @@ class Poller:
         self._due: list[Callable[[], object]] = []
         self._due_later: dict[Callable[[], object], int] = {}
         """The functions for `call_later`, each with the number of its failed attempts."""
-        self._later = trio.Event()
+        self._has_later_calls = trio.Event()
         self._at_deadlines: list[Callable[[], None]] = []
         self._is_in_round = False
         self._has_more_sockets = False
-        self._idle: trio.lowlevel.Task | None = None
-        self._sockets = (_EpollWaiter if hasattr(select, "epoll") else _TaskWaiter)(self._read)
+        self._idle_task: trio.lowlevel.Task | None = None
+        """The task of `_end_turns`, while it sleeps."""
+        waiter_class = _EpollWaiter if hasattr(select, "epoll") else _TaskWaiter
+        self._sockets = waiter_class(self._read)
 
     @classmethod
     @uninterrupted
@@ -112,7 +114,7 @@ class Poller:
             poller = cls()
             cls._current.set(poller)
             spawn_supervised(poller._end_turns)
-            spawn_supervised(poller._call_late)
+            spawn_supervised(poller._run_later_calls)
         return poller
 
     def watch(self, watched: Watched, readable: Callable[[], None]) -> None:
@@ -152,8 +154,8 @@ class Poller:
         """Call a function at the end of this round, or once all tasks that are ready now have run. It
         must be safe to call again if it raises."""
         self._due.append(function)
-        if self._idle is not None and not self._is_in_round:
-            idle, self._idle = self._idle, None
+        if self._idle_task is not None and not self._is_in_round:
+            idle, self._idle_task = self._idle_task, None
             trio.lowlevel.reschedule(idle)
 
     def defer_if_busy(self, function: Callable[[], object]) -> bool:
@@ -166,13 +168,13 @@ class Poller:
     def call_later(self, function: Callable[[], None]) -> None:
         """Like `call_soon`, within `POLL_S`. Repeated requests are coalesced."""
         self._due_later[function] = 0
-        self._later.set()
+        self._has_later_calls.set()
 
-    async def _call_late(self) -> None:
+    async def _run_later_calls(self) -> None:
         while True:
-            await self._later.wait()
+            await self._has_later_calls.wait()
             await trio.sleep(POLL_S)
-            self._later = trio.Event()
+            self._has_later_calls = trio.Event()
             due, self._due_later = self._due_later, {}
             for function, failures in due.items():
                 self._call_deferred(function, failures)
@@ -180,26 +182,28 @@ class Poller:
     def _call_deferred(self, function: Callable[[], object], failures: int) -> None:
         if not _call(function) and failures + 1 < CALLBACK_ATTEMPTS:
             self._due_later[function] = failures + 1
-            self._later.set()
+            self._has_later_calls.set()
 
-    def _read(self, found: Sequence[tuple[int, int]]) -> None:
+    def _read(self, events: Sequence[tuple[int, int]]) -> None:
         self._is_in_round = True
-        for position, (number, _) in enumerate(found, 1):
-            self._has_more_sockets = position < len(found)
+        for position, (descriptor, _) in enumerate(events, 1):
+            self._has_more_sockets = position < len(events)
             # One callback may close another's socket.
-            if (readable := self._readers.get(number)) is not None:
+            if (readable := self._readers.get(descriptor)) is not None:
                 _call(readable)
         self._is_in_round = False
         self._call_due()
 
     async def _end_turns(self) -> None:
+        """Make the calls that `call_soon` has queued outside a round."""
+
         def abort(_: object) -> trio.lowlevel.Abort:
-            self._idle = None
+            self._idle_task = None
             return trio.lowlevel.Abort.SUCCEEDED
 
         while True:
             self._call_due()
-            self._idle = trio.lowlevel.current_task()
+            self._idle_task = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(abort)
 
     def _call_due(self) -> None:

@@ -54,8 +54,13 @@ _PURPOSES: Mapping[Usage, x509.ObjectIdentifier] = {
 }
 
 PARSE_ERRORS: Final = (
-    *(ValueError, TypeError, KeyError, UnsupportedAlgorithm),
-    *(x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType),
+    ValueError,
+    TypeError,
+    KeyError,
+    UnsupportedAlgorithm,
+    x509.InvalidVersion,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
 )
 """What the certificate library raises for an irregular certificate. It is stricter than OpenSSL, and parses
 most fields only when they are used."""
@@ -101,12 +106,12 @@ class Revocations:
     def succeeding(self, former: Revocations, *, may_shrink: bool) -> Revocations:
         """Return these revocations, plus the revocations in `former` whose CAs are still trusted. With
         `may_shrink`, a CA's newer list replaces its former list instead of being merged with it."""
-        joined = {}
-        for ca, new in self.by_ca.items():
-            old = former.by_ca.get(ca, Revoked())
-            joined[ca] = new if may_shrink and new.issued_s > old.issued_s else new.joined(old)
-        serials = self.serials.union(*(revoked.serials for revoked in joined.values()))
-        return replace(self, serials=serials, by_ca=joined, unlisted=len(serials - self.serials))
+        by_ca = {}
+        for key_id, new in self.by_ca.items():
+            old = former.by_ca.get(key_id, Revoked())
+            by_ca[key_id] = new if may_shrink and new.issued_s > old.issued_s else new.joined(old)
+        serials = self.serials.union(*(revoked.serials for revoked in by_ca.values()))
+        return replace(self, serials=serials, by_ca=by_ca, unlisted=len(serials - self.serials))
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +144,7 @@ def load(
     key = read_key(files.key, trusts_directory=not needs_identity and _is_ordinary(files.certificate))
     chain = read_pem(files.certificate, CERTIFICATE)
     certificate = _own_certificate(files.certificate, chain)
-    _check_match(files.certificate, files.key, certificate, key)
+    _check_key_matches(files.certificate, files.key, certificate, key)
     _check_time(files.certificate, certificate, now)
     for usage in usages:
         _check_usage(files.certificate, certificate, usage)
@@ -152,10 +157,10 @@ def load(
         if needs_identity or not isinstance(error, NoIdentity):
             text = f"{files.certificate}: {error}; see clientctl certs issue --help"
             raise CertificateRefused(text) from None
-    ca_bundle, trusted = _read_ca_file(files.ca_file)
-    incompatibilities = _incompatibilities(files.certificate, certificate, trusted, usages)
+    ca_bundle, trusted_cas = _read_ca_file(files.ca_file)
+    incompatibilities = _incompatibilities(files.certificate, certificate, trusted_cas, usages)
     # The certificates of `clientctl certs` all have key ids.
-    if identity is None and (ambiguity := ambiguity_in(trusted)):
+    if identity is None and (ambiguity := ambiguity_in(trusted_cas)):
         incompatibilities.append(f"{files.ca_file}: {ambiguity}")
     protocols = files.protocols.usable_with(is_rsa_key=isinstance(certificate.public_key(), RSAPublicKey))
     if protocols.oldest != files.protocols.oldest:
@@ -166,19 +171,22 @@ def load(
     credentials = TlsCredentials(chain, key, ca_bundle, protocols)
     with _refused_on_ssl_error(files.certificate, files.ca_file, credentials):
         distrust = try_credentials(credentials)
-    newest = max(trusted, key=lambda ca: ca.not_valid_after_utc, default=None)
+    distrust_as_server = distrust.as_server if Usage.SERVING in usages else ""
+    distrust_as_client = distrust.as_client if Usage.CALLING in usages else ""
+    longest_valid_ca = max(trusted_cas, key=lambda ca: ca.not_valid_after_utc, default=None)
     return Material(
-        ca_validity=(newest.not_valid_before_utc, newest.not_valid_after_utc) if newest else None,
+        ca_validity=(longest_valid_ca.not_valid_before_utc, longest_valid_ca.not_valid_after_utc)
+        if longest_valid_ca
+        else None,
         credentials=credentials,
-        distrust=(distrust.as_server if Usage.SERVING in usages else "")
-        or (distrust.as_client if Usage.CALLING in usages else ""),
+        distrust=distrust_as_server or distrust_as_client,
         incompatibilities=tuple(incompatibilities),
         identity=identity,
         has_identity_uri=has_identity_uri,
         serial=serial_of(certificate),
         not_before=certificate.not_valid_before_utc,
         not_after=certificate.not_valid_after_utc,
-        revocations=_revocations(files.revoked, trusted) if files.revoked else Revocations(),
+        revocations=_read_revocations(files.revoked, trusted_cas) if files.revoked else Revocations(),
     )
 
 
@@ -186,17 +194,20 @@ def load_revocations(files: CertificateFiles, in_use: Material) -> Revocations:
     """Load only the revocation lists, for the CAs in use. Raises CertificateRefused."""
     if files.revoked is None or files.ca_file is None:
         return in_use.revocations
-    return _revocations(files.revoked, _certificates(files.ca_file, in_use.credentials.ca_bundle or b""))
+    return _read_revocations(
+        files.revoked, _parse_certificates(files.ca_file, in_use.credentials.ca_bundle or b"")
+    )
 
 
 def load_caller(ca_file: Path | None, certificate: Path | None, key: Path | None) -> TlsCredentials:
     """Load a client's credentials for any etcd-compatible server; no raftd identity is required. Raises
     CertificateRefused."""
-    credentials = TlsCredentials(ca_bundle=_read_ca_file(ca_file)[0])
+    ca_bundle, _ = _read_ca_file(ca_file)
+    credentials = TlsCredentials(ca_bundle=ca_bundle)
     if certificate is not None and key is not None:
         key_pem, chain = read_key(key), read_pem(certificate, CERTIFICATE)
         own = _own_certificate(certificate, chain)
-        _check_match(certificate, key, own, key_pem)
+        _check_key_matches(certificate, key, own, key_pem)
         _check_time(certificate, own, datetime.now(UTC))
         _check_usage(certificate, own, Usage.CALLING)
         credentials = credentials._replace(chain=chain, key=key_pem)
@@ -208,7 +219,8 @@ def load_caller(ca_file: Path | None, certificate: Path | None, key: Path | None
 def incompatibilities_of_caller(ca_file: Path | None, certificate: Path) -> list[str]:
     """Return why raftd refuses a client's certificate that etcd accepts. Raises CertificateRefused."""
     own = _own_certificate(certificate, read_pem(certificate, CERTIFICATE))
-    return _incompatibilities(certificate, own, _read_ca_file(ca_file)[1], [Usage.CALLING])
+    _, trusted_cas = _read_ca_file(ca_file)
+    return _incompatibilities(certificate, own, trusted_cas, [Usage.CALLING])
 
 
 def identity_of(certificate: x509.Certificate, *, needs_uri: bool = False) -> Identity:
@@ -245,12 +257,11 @@ def is_still_trusted(pem: bytes, former: bytes, present: bytes) -> bool:
     """
     with suppress(*PARSE_ERRORS):
         certificate = parse_certificate(pem)
-        before, now = (
-            list(map(x509.load_pem_x509_certificate, pem_blocks(bundle))) for bundle in (former, present)
-        )
-        if certificate in now or set(map(_key_id, before)) <= set(map(_key_id, now)):
+        former_cas = list(map(x509.load_pem_x509_certificate, pem_blocks(former)))
+        present_cas = list(map(x509.load_pem_x509_certificate, pem_blocks(present)))
+        if certificate in present_cas or set(map(_key_id, former_cas)) <= set(map(_key_id, present_cas)):
             return True
-        for ca in now:
+        for ca in present_cas:
             with suppress(InvalidSignature, *PARSE_ERRORS):
                 certificate.verify_directly_issued_by(ca)
                 return True
@@ -290,10 +301,11 @@ def _refused_on_ssl_error(
 
 
 def _read_ca_file(path: Path | None) -> tuple[bytes | None, list[x509.Certificate]]:
+    """Return the file's PEM and its certificates; None and no certificates without a file."""
     if path is None:
         return None, []
     pem = read_pem(path, CERTIFICATE)
-    return pem, _certificates(path, pem)
+    return pem, _parse_certificates(path, pem)
 
 
 def _is_ordinary(path: Path) -> bool:
@@ -305,7 +317,7 @@ def _is_ordinary(path: Path) -> bool:
     return False
 
 
-def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
+def _parse_certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
     certificates: list[x509.Certificate] = []
     for block in pem_blocks(pem):
         with _refused_if_malformed(path, f"certificate {len(certificates) + 1}"):
@@ -317,7 +329,7 @@ def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
 
 def _own_certificate(path: Path, chain: bytes) -> x509.Certificate:
     """Return the first certificate of a chain, once all its fields have been parsed."""
-    certificate = _certificates(path, chain)[0]
+    certificate = _parse_certificates(path, chain)[0]
     with _refused_if_malformed(path, "certificate 1"):
         _ = certificate.subject, certificate.issuer, certificate.extensions, certificate.public_key()
     return certificate
@@ -331,17 +343,19 @@ def _refused_if_malformed(path: Path, part: str) -> Iterator[None]:
         raise CertificateRefused(f"{path}: {part} is malformed ({error}); reissue it") from None
 
 
-def _check_match(path: Path, key_path: Path, certificate: x509.Certificate, key: bytes) -> None:
+def _check_key_matches(path: Path, key_path: Path, certificate: x509.Certificate, key: bytes) -> None:
     try:
-        private = serialization.load_pem_private_key(key, password=None)
+        private_key = serialization.load_pem_private_key(key, password=None)
     except ValueError, TypeError, UnsupportedAlgorithm:
         raise CertificateRefused(f"{key_path} does not contain an unencrypted PEM key") from None
-    form = (serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
-    if private.public_key().public_bytes(*form) != certificate.public_key().public_bytes(*form):
-        copied = not os.access(key_path, os.R_OK)
+    der_format = (serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    if private_key.public_key().public_bytes(*der_format) != certificate.public_key().public_bytes(
+        *der_format
+    ):
+        is_copy_from_systemd = not os.access(key_path, os.R_OK)
         remedy = (
             "restart the service: systemd only passes keys to it at startup"
-            if copied
+            if is_copy_from_systemd
             else "use a matching certificate and key"
         )
         raise CertificateRefused(f"{key_path} is not the key for {path}; {remedy}")
@@ -385,39 +399,39 @@ def _incompatibilities(
     ]
 
 
-def _revocations(path: Path, ca_certificates: list[x509.Certificate]) -> Revocations:
+def _read_revocations(path: Path, ca_certificates: list[x509.Certificate]) -> Revocations:
     """Read the revocation lists: any number in PEM, or one in DER as cfssl writes it. Each must be signed by
     one of the CAs."""
     content = read_file(path)
-    parts = [] if content.startswith(_DER_STARTS) else blocks_of(path, content, REVOCATION_LIST)
+    pem_lists = [] if content.startswith(_DER_STARTS) else blocks_of(path, content, REVOCATION_LIST)
     by_ca = {}
     for ca in ca_certificates:
         with suppress(*PARSE_ERRORS):  # a CA that cannot be parsed cannot sign a list either
             by_ca[_key_id(ca)] = Revoked()
-    updates = []
+    next_updates = []
     versions = []
-    for part in parts or [content]:
+    for encoded_list in pem_lists or [content]:
         try:
-            revocation_list = x509.load_pem_x509_crl(part) if parts else x509.load_der_x509_crl(part)
-            issuer, numbers = (
-                revocation_list.issuer.public_bytes(),
-                [revoked.serial_number for revoked in revocation_list],
+            revocation_list = (
+                x509.load_pem_x509_crl(encoded_list) if pem_lists else x509.load_der_x509_crl(encoded_list)
             )
+            issuer = revocation_list.issuer.public_bytes()
+            serial_numbers = [revoked.serial_number for revoked in revocation_list]
         except PARSE_ERRORS:
             raise CertificateRefused(
                 f"{path} is not a certificate revocation list in PEM or DER format"
             ) from None
-        if (
-            signer := next((ca for ca in ca_certificates if _is_signed_by(revocation_list, ca)), None)
-        ) is None:
+        signer = next((ca for ca in ca_certificates if _is_signed_by(revocation_list, ca)), None)
+        if signer is None:
             raise CertificateRefused(f"{path} is not signed by one of the trusted CAs")
-        versions.append(version := version_of(revocation_list, signer))
-        own = Revoked(frozenset((issuer, number) for number in numbers), version.issued_s)
-        by_ca[version.issuer] = by_ca[version.issuer].joined(own)
+        version = version_of(revocation_list, signer)
+        versions.append(version)
+        listed = Revoked(frozenset((issuer, number) for number in serial_numbers), version.issued_s)
+        by_ca[version.issuer] = by_ca[version.issuer].joined(listed)
         if revocation_list.next_update_utc is not None:
-            updates.append(revocation_list.next_update_utc)
-    serials = frozenset(serial for own in by_ca.values() for serial in own.serials)
-    return Revocations(serials, min(updates, default=None), tuple(versions), by_ca)
+            next_updates.append(revocation_list.next_update_utc)
+    serials = frozenset(serial for revoked in by_ca.values() for serial in revoked.serials)
+    return Revocations(serials, min(next_updates, default=None), tuple(versions), by_ca)
 
 
 def version_of(revocation_list: x509.CertificateRevocationList, ca: x509.Certificate) -> ListVersion:

@@ -92,8 +92,8 @@ class TlsConfiguration(Configuration):
         return files and replace(files, protocols=protocols)
 
     def not_obeyed(self) -> dict[str, str]:
-        _, lacking = protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)
-        return {"cipher-suites": f"{', '.join(lacking)}: too weak for OpenSSL"} if lacking else {}
+        _, weak_suites = protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)
+        return {"cipher-suites": f"{', '.join(weak_suites)}: too weak for OpenSSL"} if weak_suites else {}
 
     def problems(self, invalid: Collection[str] = ()) -> Iterator[str]:
         protocols, _ = protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)
@@ -121,15 +121,17 @@ def certificate_files(
     """Return the three files, or None if none is given. Raises ConfigurationError if only some are."""
     if certificate is not None and key is not None and ca_file is not None:
         return CertificateFiles(certificate, key, ca_file, revoked, flags)
-    missing = [flag for flag, file in zip(flags, (certificate, key, ca_file), strict=True) if file is None]
-    if len(missing) < len(flags):
-        given = next(flag for flag in flags if flag not in missing)
+    missing_flags = [
+        flag for flag, file in zip(flags, (certificate, key, ca_file), strict=True) if file is None
+    ]
+    if len(missing_flags) < len(flags):
+        given_flag = next(flag for flag in flags if flag not in missing_flags)
         raise ConfigurationError(
-            f"--{given} is given without --{' and --'.join(missing)}; TLS needs all three"
+            f"--{given_flag} is given without --{' and --'.join(missing_flags)}; TLS needs all three"
         )
     if revoked is not None:
         raise ConfigurationError(
-            f"--{revoked_flag} is given without --{' and --'.join(missing)}; specify all of them"
+            f"--{revoked_flag} is given without --{' and --'.join(missing_flags)}; specify all of them"
         )
     return None
 
@@ -166,16 +168,16 @@ def url_problems(
 ) -> Iterator[str]:
     """Yield a line for the https URLs if there are no certificates, and one for the http URLs beyond loopback
     if there are no plaintext `networks`. `needed` are the flags that supply certificates."""
-    together = ", ".join(f"--{name}" for name in needed)
-    if not has_certificates and (secure := ",".join(filter(is_secure, urls))):
-        yield (f"--{flag} has {secure}, which needs certificates; specify {together} {_HOW_TO_MAKE}")
-    if not networks and (exposed := _exposed(urls)):
-        remedy = f"use {_secured(exposed)}"
+    needed_flags = ", ".join(f"--{name}" for name in needed)
+    if not has_certificates and (secure_urls := ",".join(filter(is_secure, urls))):
+        yield f"--{flag} has {secure_urls}, which needs certificates; specify {needed_flags} {_HOW_TO_MAKE}"
+    if not networks and (exposed_urls := _exposed_plaintext_urls(urls)):
+        remedy = f"use {_as_secure_urls(exposed_urls)}"
         if not has_certificates:
-            remedy = f"specify {together} and an https:// address {_HOW_TO_MAKE}"
+            remedy = f"specify {needed_flags} and an https:// address {_HOW_TO_MAKE}"
         yield (
-            f"--{flag} has {','.join(exposed)}: plaintext is for loopback addresses only; {remedy}, or list "
-            "the networks that you trust in --plaintext-networks"
+            f"--{flag} has {','.join(exposed_urls)}: plaintext is for loopback addresses only; {remedy}, "
+            "or list the networks that you trust in --plaintext-networks"
         )
 
 
@@ -193,18 +195,21 @@ def dialed_url_problems(
         yield from url_problems(flag, urls, needed, networks, has_certificates=False)
         yield from outside_url_problems(flag, urls, networks)
     elif plaintext := [url for url in urls if not is_secure(url)]:
-        yield (f"--{flag} has {','.join(plaintext)}, but --{needed[0]} is given; use {_secured(plaintext)}")
+        secure_urls = _as_secure_urls(plaintext)
+        yield f"--{flag} has {','.join(plaintext)}, but --{needed[0]} is given; use {secure_urls}"
 
 
 def outside_url_problems(flag: str, urls: Sequence[str], networks: Networks) -> Iterator[str]:
     """Yield a line for the http URLs whose IP addresses are outside the plaintext `networks`, if any networks
     are given."""
-    outside = [url for url in _exposed(urls) if not may_dial(networks, urlsplit(url).hostname or "")]
+    outside = [
+        url for url in _exposed_plaintext_urls(urls) if not may_dial(networks, urlsplit(url).hostname or "")
+    ]
     if networks and outside:
         yield f"--{flag} has {','.join(outside)}, which is not in --plaintext-networks; correct one of them"
 
 
-def _exposed(urls: Iterable[str]) -> list[str]:
+def _exposed_plaintext_urls(urls: Iterable[str]) -> list[str]:
     return [url for url in urls if not is_secure(url) and not is_local(url)]
 
 
@@ -213,7 +218,7 @@ def is_local(url: str) -> bool:
     return bool(socket_path(url)) or is_loopback(urlsplit(url).hostname or "")
 
 
-def _secured(urls: Iterable[str]) -> str:
+def _as_secure_urls(urls: Iterable[str]) -> str:
     return ",".join(url.replace("://", "s://", 1) for url in urls)
 
 

@@ -90,7 +90,7 @@ class Certificates:
     async def run(self) -> None:
         """Watch the files for changes and the certificate for expiry, until cancelled."""
         while True:
-            self._warn()
+            self._warn_if_due()
             await trio.sleep(CERTIFICATES_POLL_S)
             self.steady_time.follow()
             stamps = await trio.to_thread.run_sync(stamps_of, self._files.all)
@@ -126,8 +126,10 @@ class Certificates:
 
     def _use(self, material: Material, event: str = "certificates reloaded") -> None:
         # `clientctl certs` never takes a revocation back, but other CAs drop expired certificates.
-        former = self.material.revocations
-        revocations = material.revocations.succeeding(former, may_shrink=material.identity is None)
+        former_revocations = self.material.revocations
+        revocations = material.revocations.succeeding(
+            former_revocations, may_shrink=material.identity is None
+        )
         material = replace(material, revocations=revocations)
         if material == self.material:
             return
@@ -140,12 +142,12 @@ class Certificates:
             revoked=len(material.revocations.serials),
         )
         if revocations.unlisted:
-            log.error("revocation list is out of date", reason=self._outdated_list)
-        elif dropped := len(former.serials - revocations.serials):
-            log.warning("revocation list has shrunk", file=str(self._files.revoked), dropped=dropped)
+            log.error("revocation list is out of date", reason=self._outdated_list_warning)
+        elif dropped_count := len(former_revocations.serials - revocations.serials):
+            log.warning("revocation list has shrunk", file=str(self._files.revoked), dropped=dropped_count)
         self._log_incompatibilities()
         self._warned_at_s = float("-inf")
-        self._warn()
+        self._warn_if_due()
         changed, self.changed = self.changed, trio.Event()
         changed.set()
 
@@ -162,7 +164,7 @@ class Certificates:
     def warnings(self) -> dict[str, WarningKind]:
         """The problems that need an operator's attention, each with its kind."""
         refusal = self._refusal and f"{NOT_RELOADED}: {self._refusal}"
-        kinds = dict.fromkeys((refusal, self._outdated_list), WarningKind.NOT_RELOADED)
+        kinds = dict.fromkeys((refusal, self._outdated_list_warning), WarningKind.NOT_RELOADED)
         kinds[self.warning] = WarningKind.CA_EXPIRES if self._ca_warning else WarningKind.RENEWAL_DUE
         return {warning: kind for warning, kind in kinds.items() if warning}
 
@@ -170,7 +172,8 @@ class Certificates:
     def _ca_warning(self) -> str:
         if self.material.ca_validity is None:
             return ""
-        (start, end), now = self.material.ca_validity, datetime.now(UTC)
+        start, end = self.material.ca_validity
+        now = datetime.now(UTC)
         if end - now >= min(CA_WARNING, RENEWAL_DUE * (end - start)):
             return ""
         return (
@@ -178,7 +181,7 @@ class Certificates:
         )
 
     @property
-    def _outdated_list(self) -> str:
+    def _outdated_list_warning(self) -> str:
         if not (count := self.material.revocations.unlisted):
             return ""
         return (
@@ -189,22 +192,23 @@ class Certificates:
     @property
     def warning(self) -> str:
         """What is due for renewal; empty if nothing is."""
-        material, now = self.material, datetime.now(UTC)
+        material = self.material
+        now = datetime.now(UTC)
         # First, because no certificate outlives its CA, so renewing would not help.
         if warning := self._ca_warning:
             return warning
         if warning := expiry_warning(self._files.certificate, material.not_before, material.not_after, now):
             return warning
-        update = material.revocations.next_update
-        if update is not None and update < now:
-            return f"the list {self._files.revoked} should have been renewed at {as_text(update)}"
+        next_update = material.revocations.next_update
+        if next_update is not None and next_update < now:
+            return f"the list {self._files.revoked} should have been renewed at {as_text(next_update)}"
         return ""
 
     def _log_incompatibilities(self) -> None:
         for incompatibility in self.material.incompatibilities:
             log.warning("TLS handshakes may fail", reason=incompatibility)
 
-    def _warn(self) -> None:
+    def _warn_if_due(self) -> None:
         if (warning := self.warning) and current_time() - self._warned_at_s >= REMINDER_S:
             self._warned_at_s = current_time()
             log.warning("certificates need renewal", reason=warning)
@@ -217,10 +221,10 @@ class Certificates:
         if reason := self._rejection_reason(material.identity):
             raise CertificateRefused(f"{files.certificate} is for {material.identity}, {reason}")
         if files.ca_file is None:
-            given, _, missing = files.flags
+            certificate_flag, _, ca_flag = files.flags
             raise CertificateRefused(
-                f"--{given} is given without --{missing}; TLS needs all three, because {files.certificate} "
-                f"is for {material.identity}, whose clients also have raftd identities"
+                f"--{certificate_flag} is given without --{ca_flag}; TLS needs all three, because "
+                f"{files.certificate} is for {material.identity}, whose clients also have raftd identities"
             )
         return material
 

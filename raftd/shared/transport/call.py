@@ -114,7 +114,8 @@ class Call(StreamMessages):
     def execute(self) -> None:
         """Run the implementation."""
         try:
-            self._start(None if self.request is None else decoded(self._decode, (self.request,))[0], self)
+            request = None if self.request is None else decoded(self._decode, (self.request,))[0]
+            self._start(request, self)
         except Exception as error:
             self.fail(error)
 
@@ -145,7 +146,9 @@ class Call(StreamMessages):
     def discard_reply(self) -> None:
         """Undo `finish`, so that the call can be executed again. Only the admission does this, for a read
         whose reply does not fit in memory yet."""
-        self.is_finished, self.reply, self._at_end = False, None, ()
+        self.is_finished = False
+        self.reply = None
+        self._at_end = ()
 
     def end(self, status: Status) -> None:
         """Abandon the call's work and finish it with `status`. Does nothing if it has already ended."""
@@ -202,7 +205,8 @@ class Call(StreamMessages):
             if scope.cancelled_caught:
                 answer = self._why_cancelled()
         except Exception as error:
-            answer, then = self._final_status(error), None
+            answer = self._final_status(error)
+            then = None
         finally:
             self._scope = None
             self._continue(answer, then)

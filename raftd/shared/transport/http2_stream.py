@@ -144,13 +144,13 @@ class StreamMessages:
 
     def _pass_on(self, take: _Take) -> None:
         try:
-            left = take(decoded(self._decode, self._take_arrived()))
+            leftover = take(decoded(self._decode, self._take_arrived()))
         except Exception as error:
             self._outcomes.append(outcome.Error(error))
         else:
-            if left is None:
+            if leftover is None:
                 return
-            self._outcomes.append(outcome.Value(left))
+            self._outcomes.append(outcome.Value(leftover))
         self._consumer = None
         self._arrival.unpark_all()
 

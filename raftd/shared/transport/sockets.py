@@ -52,7 +52,7 @@ class Socket:
         self._may_have_more = False
         """True if the last read filled its buffer."""
         self._poller = Poller.get()
-        self._take: Callable[[bytes], None] | None = None
+        self._on_data: Callable[[bytes], None] | None = None
         self._round_bytes = _READ_BYTES
 
         self.unsent_bytes = 0
@@ -62,9 +62,9 @@ class Socket:
         self._wants_writable = False
         self._is_flushing = False
         """True while the task `_flush` runs: as long as there is unsent data, or `_wants_writable` is set."""
-        self._ends_sending = False
-        self._backlog = BacklogProgress()
-        self._drained = DrainedBytes()
+        self._should_end_sending = False
+        self._backlog_progress = BacklogProgress()
+        self._drained_counter = DrainedBytes()
 
     # Reading in a task
 
@@ -89,23 +89,24 @@ class Socket:
     def read_by(self, take: Callable[[bytes], None], round_bytes: int = _READ_BYTES) -> None:
         """Call `take` with incoming data, up to `round_bytes` at a time, and with empty bytes at the end. If
         it raises, the connection ends."""
-        self._take, self._round_bytes = take, round_bytes
-        self._poller.watch(self._socket, self._readable)
+        self._on_data = take
+        self._round_bytes = round_bytes
+        self._poller.watch(self._socket, self._on_readable)
 
     def pause(self) -> None:
         """Stop reading until `read_by` is called again."""
         self._poller.forget(self._socket)
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         try:
             self._take_available()
         except Exception as error:
-            report("connection", error, function=name_of(self._take))
+            report("connection", error, function=name_of(self._on_data))
             self._abort()
 
     def _take_available(self) -> None:
         """Pass the callback one round's data, and then the end of the connection if that has come too."""
-        assert self._take is not None, "the socket is not being watched"
+        assert self._on_data is not None, "the socket is not being watched"
         data = self._read()
         if data and self._may_have_more:
             parts: list[bytes] = []
@@ -114,12 +115,12 @@ class Socket:
                 parts.append(data)
                 left_bytes -= len(data)
                 data = self._read() if self._may_have_more and left_bytes >= _READ_BYTES else None
-            self._take(b"".join(parts))
+            self._on_data(b"".join(parts))
         # Now `data` is the result of a single short read, or the end (empty), or nothing (None).
         if data is not None and not self.is_closed:
             if not data:
                 self.pause()
-            self._take(data)
+            self._on_data(data)
 
     # Reading in either way
 
@@ -185,7 +186,7 @@ class Socket:
 
     def _start_to_flush(self) -> None:
         if not self._is_flushing:
-            self._backlog.note_movement()
+            self._backlog_progress.note_movement()
             self._is_flushing = True
             spawn_detached(self._flush, "connection", self._abort)
 
@@ -194,10 +195,10 @@ class Socket:
             while self._unsent or self._wants_writable:
                 await trio.lowlevel.wait_writable(self._socket)
                 self._wants_writable = False
-                self._backlog.note_movement()
+                self._backlog_progress.note_movement()
                 self._write_unsent()
                 self._on_writable()
-            if self._ends_sending:
+            if self._should_end_sending:
                 self.end_sending()
         except trio.ClosedResourceError:
             return  # `close` has dropped the rest
@@ -219,17 +220,17 @@ class Socket:
 
     def progress_at(self) -> float:
         """Return the last `awake_time` at which a backlog of output began, or was seen to shrink."""
-        return self._backlog.sample(tcp_counters(self._socket))
+        return self._backlog_progress.sample(tcp_counters(self._socket))
 
     def drained_bytes(self) -> int:
         """Return a total that grows between two calls while a transfer to the peer is under way."""
-        return self._drained.sample(tcp_counters(self._socket))
+        return self._drained_counter.sample(tcp_counters(self._socket))
 
     # Closing
 
     def end_sending(self) -> None:
         """Shut down the sending side once all data has been sent. Idempotent."""
-        self._ends_sending = True
+        self._should_end_sending = True
         if self._tls is not None and not self.is_closed:
             self._send_bytes(self._tls.close_notify())
         if not self.is_closed and not self._unsent:
@@ -254,8 +255,8 @@ class Socket:
         try:
             self.close()
         finally:
-            if self._take is not None:
-                self._take(b"")
+            if self._on_data is not None:
+                self._on_data(b"")
 
     def _shut_down(self, direction: int) -> None:
         with suppress(OSError):  # the other side has already closed

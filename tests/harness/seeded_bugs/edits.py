@@ -259,7 +259,7 @@ EDITS = (
         0,
         "a connection outlives its client's certificate",
         "raftd/serving/transport/grpc_server.py",
-        "if guard.expires_soon(served.certificate):",
+        "if guard.expires_soon(http2_connection.certificate):",
         "if False:",
         "tests/unit/shared/tls/test_tls.py",
     ),

@@ -218,13 +218,13 @@ async def test_a_daemon_outlasts_a_bug_in_its_own_tasks_and_in_a_reload(bugs, nu
         return daemon.EXIT_OK
 
     async def run():
-        statuses.append(await daemon._supervise(main, None, process, None))
+        statuses.append(await daemon._run_main(main, None, process, None))
 
     nursery.start_soon(run)
     await started.wait()
     await trio.testing.wait_all_tasks_blocked()
     bugs.arm("")
-    names = [name for name in bugs.found if not name.endswith(":_supervise")]
+    names = [name for name in bugs.found if not name.endswith(":_run_main")]
     assert len(names) >= 5
     for name in names:
         before = contained_errors["task"]

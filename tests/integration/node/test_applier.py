@@ -204,7 +204,7 @@ async def test_a_worker_returns_the_state_when_its_time_is_up(
 ):
     def counted(self, count, apply=applier.Applier._apply_on_worker):
         apply(self, count)
-        loans.append(len(self._results))
+        loans.append(len(self._worker_results))
 
     monkeypatch.setattr(page_cache, "major_faults", count(step=1000).__next__)
     monkeypatch.setattr(page_cache, "COLD_S_MAX", math.inf)

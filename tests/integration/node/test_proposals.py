@@ -95,7 +95,7 @@ def client() -> Iterator[Client]:
     for entry in made.log.entries:
         made.apply(entry)
     assert len(made.proposals) == 0
-    assert made.proposals._bytes == 0
+    assert made.proposals._pending_bytes == 0
 
 
 def test_queued_commands_share_one_entry_in_order(client: Client) -> None:

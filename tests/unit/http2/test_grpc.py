@@ -99,7 +99,7 @@ def test_timeouts_survive_the_wire(seconds: float) -> None:
 
 @given(st.text(st.characters(exclude_categories=["Cs"])))
 def test_messages_of_a_status_survive_the_wire(text: str) -> None:
-    quoted = dict(grpc._status(5, text, {})).get(b"grpc-message", b"")
+    quoted = dict(grpc._status_headers(5, text, {})).get(b"grpc-message", b"")
     assert all(32 <= byte < 127 for byte in quoted)
     assert grpc.parse_response([(b"grpc-message", quoted)]).text == text
 

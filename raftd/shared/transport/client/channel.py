@@ -41,7 +41,7 @@ CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | N
 ConnectionCheck = Callable[["Channel"], Awaitable[None]]
 """Checks a new connection, through a channel whose calls all use that connection. Raises Status if the
 connection must not be used."""
-_CLOSED: Final = "the channel was closed"
+_CLOSED_TEXT: Final = "the channel was closed"
 
 
 class Fallback(NamedTuple):
@@ -57,11 +57,13 @@ class _Progress:
 
     def __init__(self) -> None:
         self.heard_at = awake_time()
-        self.reason, self.problem = Reason.CONNECTION_DROPPED, "no answer, not even a refusal"
+        self.reason = Reason.CONNECTION_DROPPED
+        self.problem = "no answer, not even a refusal"
 
     def on_heard(self) -> None:
         self.heard_at = awake_time()
-        self.reason, self.problem = Reason.CONNECTION_FAILED, "no answer"
+        self.reason = Reason.CONNECTION_FAILED
+        self.problem = "no answer"
 
 
 class Server:
@@ -70,6 +72,7 @@ class Server:
     def __init__(self, address: str, credentials: CredentialsSource, options: ClientOptions) -> None:
         self.address = address
         self.channels = 0
+        """The number of open channels that use this server."""
         self.checks: dict[Channel, ConnectionCheck] = {}
         """The checks that each new connection must pass. A check applies while the channel that added it is
         open."""
@@ -77,10 +80,10 @@ class Server:
         self._credentials = credentials
         self._options = options
         self._connection: DialedConnection | None = None
-        self._connecting = trio.Lock()
+        self._connect_lock = trio.Lock()
         self._failures = 0
         """The number of failed connection attempts."""
-        self._last_failure = Status(UNAVAILABLE, _CLOSED)
+        self._last_failure = Status(UNAVAILABLE, _CLOSED_TEXT)
         self._is_closed = False
 
     @property
@@ -94,15 +97,15 @@ class Server:
             current = self._connection
             if current is not None and current.takes_calls:
                 return current
-            failures = self._failures
+            failures_before = self._failures
             try:
-                async with self._connecting:
+                async with self._connect_lock:
                     if self._connection is None or not self._connection.takes_calls:
                         if self._is_closed:
-                            raise Status(UNAVAILABLE, _CLOSED, Outcome.NOT_DONE)
-                        if self._failures > failures:  # an attempt failed while this call waited
+                            raise Status(UNAVAILABLE, _CLOSED_TEXT, Outcome.NOT_DONE)
+                        if self._failures > failures_before:  # an attempt failed while this call waited
                             raise self._last_failure.copy()
-                        self._connection = await self._attempt()
+                        self._connection = await self._connect_and_record()
             except Status:
                 if not wait_for_ready or self._is_closed:
                     raise
@@ -110,7 +113,7 @@ class Server:
 
     async def add_check(self, channel: Channel, check: ConnectionCheck) -> None:
         """See `Channel.check_connections`."""
-        async with self._connecting:
+        async with self._connect_lock:
             self.checks[channel] = check
             if self._connection is not None and self._connection.takes_calls:
                 await check(channel.bound_to(self._connection, lambda: None))
@@ -119,9 +122,9 @@ class Server:
         """Close the connection and fail its calls."""
         self._is_closed = True
         if self._connection is not None:
-            self._connection.close(Status(UNAVAILABLE, _CLOSED))
+            self._connection.close(Status(UNAVAILABLE, _CLOSED_TEXT))
 
-    async def _attempt(self) -> DialedConnection:
+    async def _connect_and_record(self) -> DialedConnection:
         """Connect, recording any failure. Raises Status."""
         try:
             connection = await self._connect_or_fall_back()
@@ -131,47 +134,50 @@ class Server:
             raise
         if self._is_closed:  # meanwhile, when there was no connection to close yet
             connection.close()
-            raise Status(UNAVAILABLE, _CLOSED, Outcome.NOT_DONE)
+            raise Status(UNAVAILABLE, _CLOSED_TEXT, Outcome.NOT_DONE)
         return connection
 
     async def _connect_or_fall_back(self) -> DialedConnection:
         """Connect, unless the server is silent and the fallback answers first. Raises Status."""
-        progress, fallback = _Progress(), self.fallback
+        progress = _Progress()
+        fallback = self.fallback
         if fallback is None:
             return await self._connect(progress)
-        head_start_s, watching = fallback.head_start_s(), trio.CancelScope()
+        head_start_s = fallback.head_start_s()
+        watcher_scope = trio.CancelScope()
 
-        async def watch() -> None:
-            with watching:
+        async def cancel_if_fallback_answers() -> None:
+            with watcher_scope:
+                # Each sign of life gives the server a new head start.
                 heard_at = -math.inf
                 while heard_at != progress.heard_at:
                     heard_at = progress.heard_at
                     await sleep_awake(heard_at + head_start_s - awake_time())
                     if heard_at == progress.heard_at and not await fallback.answers():
                         return
-                attempt.cancel()
+                attempt_scope.cancel()
 
-        with trio.CancelScope() as attempt:
+        with trio.CancelScope() as attempt_scope:
             # A nursery would wrap the caller's exceptions in a group.
-            spawn_detached(watch, "connection")
+            spawn_detached(cancel_if_fallback_answers, "connection")
             try:
                 return await self._connect(progress)
             finally:
-                watching.cancel()
+                watcher_scope.cancel()
         raise not_connected(self.address, progress.reason, progress.problem)
 
     async def _connect(self, progress: _Progress) -> DialedConnection:
-        """Raises Status."""
+        """Resolve the address, and connect within the time limits. Raises Status."""
         is_resolved_here = not socket_path(self.address) and self._options.tunnel is None
         hosts = await resolve(self.address, self._options.logs_slow_dns) if is_resolved_here else []
         if hosts and self._credentials is None:
             hosts = _plaintext_hosts(self.address, hosts, self._options.plaintext_networks)
-        latest = awake_time() + CONNECT_S_MAX
-        with Timeout(CONNECT_S) as waiting:
+        give_up_at = awake_time() + CONNECT_S_MAX
+        with Timeout(CONNECT_S) as timeout:
 
             def on_progress() -> None:
                 progress.on_heard()
-                waiting.restart(min(CONNECT_S, latest - awake_time()))
+                timeout.restart(min(CONNECT_S, give_up_at - awake_time()))
 
             try:
                 return await self._open(hosts, on_progress)
@@ -195,15 +201,15 @@ class Server:
             host, port = split_address(authority)
             tunnel = self._options.tunnel
             stream = await (connect_to_any(hosts, port) if tunnel is None else tunnel(host, port))
-        connected = detach_socket(stream, self._options.dead_after_s)
+        raw_socket = detach_socket(stream, self._options.dead_after_s)
         on_progress()
         connection = tls = None
         try:
             if credentials is not None:
                 tls = TlsSession(client_context(credentials), host)
-                await handshake(connected, tls, on_progress)
+                await handshake(raw_socket, tls, on_progress)
             connection = DialedConnection(
-                Socket(connected, lambda: None if connection is None else connection.on_writable(), tls),
+                Socket(raw_socket, lambda: None if connection is None else connection.on_writable(), tls),
                 authority,
                 "http" if credentials is None else "https",
                 self._options.receive_bytes,
@@ -211,7 +217,7 @@ class Server:
             )
             connection.start()
             spawn_detached(connection.run, "connection", connection.close)
-            await self._check(connection, on_progress)
+            await self._run_checks(connection, on_progress)
             await connection.handshake_done.wait()
             if connection.takes_calls:
                 return connection
@@ -221,10 +227,10 @@ class Server:
         except BaseException:
             if connection is not None:
                 connection.close()
-            connected.close()
+            raw_socket.close()
             raise
 
-    async def _check(self, connection: DialedConnection, on_progress: Callable[[], None]) -> None:
+    async def _run_checks(self, connection: DialedConnection, on_progress: Callable[[], None]) -> None:
         """Run the checks while the server's settings are on their way, so that they add no round trip."""
         try:
             for channel, check in list(self.checks.items()):
@@ -239,12 +245,12 @@ class _SingleConnection(Server):
 
     def __init__(self, address: str, connection: DialedConnection, on_call: Callable[[], None]) -> None:
         super().__init__(address, None, CLIENT_OPTIONS)
-        self._only = connection
+        self._only_connection = connection
         self._on_call = on_call
 
     async def connection(self, *, wait_for_ready: bool) -> DialedConnection:
         self._on_call()
-        return self._only
+        return self._only_connection
 
 
 class Channel:
@@ -278,17 +284,17 @@ class Channel:
         With `wait_for_ready`, wait for a connection instead of failing. With `as_chunks`, a large reply to
         a raw call is returned as `Chunks`.
         """
-        known = self._method(method, raw)
-        encoded = known.encode_request(request)
+        resolved_method = self._method(method, raw)
+        encoded = resolved_method.encode_request(request)
         deadline = _deadline(timeout)
-        reply = await self._attempt(
+        reply = await self._call_with_retries(
             lambda connection: connection.unary(
-                known.path, encoded, deadline, self._with(metadata), as_chunks
+                resolved_method.path, encoded, deadline, self._merged_metadata(metadata), as_chunks
             ),
             deadline,
             wait_for_ready,
         )
-        return decoded(known.decode_reply, [reply])[0]
+        return decoded(resolved_method.decode_reply, [reply])[0]
 
     @asynccontextmanager
     async def stream(
@@ -306,18 +312,18 @@ class Channel:
         Leaving the context ends the call and drops unsent messages. If only the client streams, the reply is
         the one message received.
         """
-        known = self._method(method, raw)
+        resolved_method = self._method(method, raw)
         deadline = _deadline(timeout)
-        stream = await self._attempt(
-            lambda connection: connection.stream(known, deadline, self._with(metadata)),
+        stream = await self._call_with_retries(
+            lambda connection: connection.stream(resolved_method, deadline, self._merged_metadata(metadata)),
             deadline,
             wait_for_ready,
         )
         timer = None
         if timeout is not None:
             timer = trio.CancelScope()
-            end = partial(stream.finish, Status(UNAVAILABLE, "the call was aborted"), {})
-            spawn_detached(partial(_expire, stream, deadline, timer), "handler", end)
+            abort = partial(stream.finish, Status(UNAVAILABLE, "the call was aborted"), {})
+            spawn_detached(partial(_expire, stream, deadline, timer), "handler", abort)
         try:
             if request is not None:
                 await stream.send(request)
@@ -328,7 +334,7 @@ class Channel:
                 timer.cancel()
             stream.close()
 
-    def _with(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
+    def _merged_metadata(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
         return metadata if self._metadata is None else {**self._metadata, **(metadata or {})}
 
     async def check_connections(self, check: ConnectionCheck) -> None:
@@ -373,7 +379,7 @@ class Channel:
         if not connection.takes_calls:
             raise Status(UNAVAILABLE, "the connection was lost")
 
-    async def _attempt[Result](
+    async def _call_with_retries[Result](
         self, call: Callable[[DialedConnection], Awaitable[Result]], deadline: float, wait_for_ready: bool
     ) -> Result:
         """Make a call, retrying on a new connection if the server has certainly not processed it."""
@@ -393,13 +399,13 @@ class Channel:
     def _method(self, method: MethodDescriptor | str, raw: bool) -> Method:
         if isinstance(method, str):
             return Method.unknown(method)
-        known = self._methods.get((method, raw))
-        if known is None:
-            known = self._methods[method, raw] = Method.of(method, raw=raw)
-        return known
+        resolved_method = self._methods.get((method, raw))
+        if resolved_method is None:
+            resolved_method = self._methods[method, raw] = Method.of(method, raw=raw)
+        return resolved_method
 
 
-_shared: Final[trio.lowlevel.RunVar[dict[Any, Server]]] = trio.lowlevel.RunVar("shared connections")
+_shared_servers: Final[trio.lowlevel.RunVar[dict[Any, Server]]] = trio.lowlevel.RunVar("shared connections")
 
 
 @asynccontextmanager
@@ -417,9 +423,9 @@ async def connect(
     plaintext. With `isolated` it gets its own connection; otherwise a program's channels to one address share
     one. `metadata` is sent with every call.
     """
-    shared: dict[Any, Server] = {} if isolated else _shared.get({})
+    shared: dict[Any, Server] = {} if isolated else _shared_servers.get({})
     if not isolated:
-        _shared.set(shared)
+        _shared_servers.set(shared)
     key = address, credentials, options
     server = shared.get(key)
     if server is None:

@@ -42,10 +42,10 @@ from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
 from raftd.shared.transport.stream import StreamEnded
 from raftd.shared.transport.write_coalescing import Output
 
-_LOST: Final = Status(UNAVAILABLE, "the connection was lost")
+_CONNECTION_LOST: Final = Status(UNAVAILABLE, "the connection was lost")
 
 
-class _Unary:
+class _UnaryCall:
     """A pending unary call."""
 
     __slots__ = ("done", "failure", "reply")
@@ -82,7 +82,9 @@ class DialedStream(StreamMessages):
 
     def finish(self, error: Status | None, trailing_metadata: Mapping[str, str]) -> None:
         """End the call, with or without an error."""
-        self._is_finished, self._error, self.trailing_metadata = True, error, trailing_metadata
+        self._is_finished = True
+        self._error = error
+        self.trailing_metadata = trailing_metadata
         self.close()
 
     @uninterrupted
@@ -103,27 +105,27 @@ class DialedConnection:
 
     def __init__(
         self,
-        connected: Socket,
+        socket: Socket,
         authority: str,
         scheme: str,
         message_bytes_max: int,
         liveness: Liveness,
     ) -> None:
-        self._socket = connected
+        self._socket = socket
         self._authority, self._scheme = authority, scheme
         self._http2 = ClientConnection(message_bytes_max)
         self._liveness = liveness
-        self._output = Output(self._http2, connected)
-        self._blocks: dict[tuple[str, tuple[tuple[str, str], ...]], bytes] = {}
+        self._output = Output(self._http2, socket)
+        self._header_blocks: dict[tuple[str, tuple[tuple[str, str], ...]], bytes] = {}
         self._received_at = time.monotonic()
-        self._watching = trio.CancelScope()
+        self._keep_alive_scope = trio.CancelScope()
         self.handshake_done = trio.Event()
         """Set when the server has sent its settings, or the connection has ended."""
         self.takes_calls = True
-        self._slots = Waiters()
+        self._stream_slot_waiters = Waiters()
         self._pings: deque[trio.Event] = deque()
         """One event for each unacknowledged ping, in order."""
-        self._broken: Status | None = None
+        self._protocol_failure: Status | None = None
 
     @property
     def read_bytes(self) -> int:
@@ -139,11 +141,11 @@ class DialedConnection:
     @property
     def failure(self) -> Status | OSError | None:
         """Why the connection ended; None if the server simply closed it."""
-        return self._broken or self._socket.failure
+        return self._protocol_failure or self._socket.failure
 
     async def run(self) -> None:
         """Send keepalive pings until the connection ends."""
-        with self._watching:
+        with self._keep_alive_scope:
             await self._keep_alive()
 
     def start(self) -> None:
@@ -172,57 +174,59 @@ class DialedConnection:
         as_chunks: bool = False,
     ) -> Serialized:
         """Call a unary method. Raises Status or NotTaken. Cancelling this cancels the call."""
-        waiting = _Unary()
-        stream = await self._open(path, deadline, metadata)
-        stream.call = waiting
+        call = _UnaryCall()
+        stream = await self._open_stream(path, deadline, metadata)
+        stream.call = call
         if as_chunks:
             self._http2.expect_large_reply(stream)
         self._http2.send(stream, request)
         self.end_stream(stream)
         try:
-            await waiting.done.wait()
+            await call.done.wait()
         finally:
             self.leave_stream(stream)
-        if waiting.failure is not None:
-            raise waiting.failure
-        if waiting.reply is None:
+        if call.failure is not None:
+            raise call.failure
+        if call.reply is None:
             raise Status(UNAVAILABLE, "the server did not send a reply")
-        return waiting.reply
+        return call.reply
 
     async def stream(
         self, method: Method, deadline: float, metadata: Mapping[str, str] | None
     ) -> DialedStream:
         """Begin a streaming call. Raises NotTaken."""
-        opened = await self._open(method.path, deadline, metadata)
-        opened.call = stream = DialedStream(method, self, opened)
+        http2_stream = await self._open_stream(method.path, deadline, metadata)
+        stream = DialedStream(method, self, http2_stream)
+        http2_stream.call = stream
         self._send_soon()
         return stream
 
     def ping(self) -> trio.Event:
         """Send a ping. The event is set when the server acknowledges it, or the connection ends."""
-        self._pings.append(acknowledged := trio.Event())
+        acknowledged = trio.Event()
+        self._pings.append(acknowledged)
         self._http2.ping()
         self._output.send()
         return acknowledged
 
-    async def _open(self, path: str, deadline: float, metadata: Mapping[str, str] | None) -> Stream:
+    async def _open_stream(self, path: str, deadline: float, metadata: Mapping[str, str] | None) -> Stream:
         while self.takes_calls and not self._http2.can_open_stream:
-            await self._slots.park()
+            await self._stream_slot_waiters.park()
         if not self.takes_calls:
             raise NotTaken(UNAVAILABLE, "the connection is not accepting new calls", Outcome.NOT_DONE)
-        block = self._block(path, tuple(metadata.items()) if metadata else ())
-        if deadline != float("inf"):
+        block = self._header_block(path, tuple(metadata.items()) if metadata else ())
+        if deadline != math.inf:
             block += encoded([timeout_header(max(0.0, deadline - current_time()))])
         return self._http2.open(block)
 
-    def _block(self, path: str, metadata: tuple[tuple[str, str], ...]) -> bytes:
-        block = self._blocks.get((path, metadata))
+    def _header_block(self, path: str, metadata: tuple[tuple[str, str], ...]) -> bytes:
+        block = self._header_blocks.get((path, metadata))
         if block is None:
-            if len(self._blocks) >= CACHE_ENTRIES:
-                self._blocks.clear()
+            if len(self._header_blocks) >= CACHE_ENTRIES:
+                self._header_blocks.clear()
             headers = {"user-agent": USER_AGENT, **dict(metadata)}
             block = request_block(path, self._authority, self._scheme, headers.items())
-            self._blocks[path, metadata] = block
+            self._header_blocks[path, metadata] = block
         return block
 
     # Input.
@@ -235,7 +239,7 @@ class DialedConnection:
             kind = type(event)
             if isinstance(event, Received):
                 owner = event.stream.call
-                if type(owner) is _Unary:
+                if type(owner) is _UnaryCall:
                     event.stream.untaken_bytes = 0
                     if event.messages:
                         owner.reply = event.messages[0]
@@ -245,74 +249,74 @@ class DialedConnection:
                 failure = (
                     None if event.code == 0 else status_of_trailers(event.code, event.text, event.metadata)
                 )
-                self._finish(event.stream, failure, event.metadata)
+                self._finish_call(event.stream, failure, event.metadata)
             elif kind is Writable:
                 _notify_writable(event.stream)
             elif kind is Reset:
-                self._finish(event.stream, _status_of_reset(event.code))
+                self._finish_call(event.stream, _status_of_reset(event.code))
             elif kind is Refused:
-                self._finish(event.stream, event.status)
+                self._finish_call(event.stream, event.status)
                 self._http2.reset(event.stream, ErrorCode.CANCEL)
             elif kind is Ponged and self._pings:
                 self._pings.popleft().set()
             elif kind is GoingAway:
-                self._go_away(event)
+                self._on_go_away(event)
             elif kind is Broken:
-                self._broken = _not_http2(data, event.text)
-                self.close(self._broken)
+                self._protocol_failure = _not_http2(data, event.text)
+                self.close(self._protocol_failure)
         if self._http2.is_handshake_done and not was_handshake_done:
             self.handshake_done.set()
         self._output.send()
 
-    def _go_away(self, event: GoingAway) -> None:
+    def _on_go_away(self, event: GoingAway) -> None:
         if event.text == COMPLAINT:
             on_complaint(self._authority)
         self._stop_new_calls()
         for stream in list(self._http2.streams.values()):
             if stream.id > event.last_stream:
                 self._http2.reset(stream, ErrorCode.CANCEL)
-                self._finish(
+                self._finish_call(
                     stream, NotTaken(UNAVAILABLE, "the server is not accepting new calls", Outcome.NOT_DONE)
                 )
 
-    def _finish(self, stream: Stream, failure: Status | None, metadata: Metadata = ()) -> None:
+    def _finish_call(self, stream: Stream, failure: Status | None, metadata: Metadata = ()) -> None:
         owner = stream.call
-        if type(owner) is _Unary:
+        if type(owner) is _UnaryCall:
             owner.failure = failure
             owner.done.set()
         elif owner is not None:
             owner.finish(failure, text_metadata(metadata))
         stream.call = None
-        self._slots.unpark()
+        self._stream_slot_waiters.unpark()
 
     def _stop_new_calls(self) -> None:
         if self.takes_calls:
             self.takes_calls = False
-            self._slots.unpark_all()
+            self._stream_slot_waiters.unpark_all()
 
     async def _keep_alive(self) -> None:
         """Ping the server, and close the connection if the server neither answers nor reads the output that
         is queued before the ping. The server's process may be hung even though its machine is up."""
-        after_s, timeout_s, without_calls, pause_s = self._liveness
+        ping_after_s, timeout_s, pings_without_calls, pause_s = self._liveness
         pause_s = ping_pause_s(self._authority, pause_s)
-        asked_at = -math.inf
+        pinged_at = -math.inf
         while True:
-            wait_s = max(self._received_at + after_s, asked_at + pause_s) - time.monotonic()
+            wait_s = max(self._received_at + ping_after_s, pinged_at + pause_s) - time.monotonic()
             if wait_s > 0:
                 await trio.sleep(wait_s)
                 continue
-            if self._http2.streams or without_calls:
-                asked_at = time.monotonic()
+            if self._http2.streams or pings_without_calls:
+                pinged_at = time.monotonic()
                 self._socket.progress_at()  # the first sample
                 self.ping()
                 await sleep_awake(timeout_s)
-                while self._received_at < asked_at:
+                while self._received_at < pinged_at:
                     left_s = self._socket.progress_at() + timeout_s - awake_time()
                     if left_s <= 0:
                         self.close(NO_ANSWER.status())
                     await sleep_awake(left_s)
             else:
-                await trio.sleep(max(after_s, pause_s))
+                await trio.sleep(max(ping_after_s, pause_s))
 
     def _send_soon(self) -> None:
         self._output.send_soon(alone=len(self._http2.streams) <= FEW_STREAMS)
@@ -345,7 +349,7 @@ class DialedConnection:
         if stream.id in self._http2.streams:
             self._http2.reset(stream, ErrorCode.CANCEL)
             self._send_soon()
-            self._slots.unpark()
+            self._stream_slot_waiters.unpark()
 
     def on_writable(self) -> None:
         """Called when the socket accepts more data."""
@@ -356,15 +360,15 @@ class DialedConnection:
     # Shutdown.
 
     @uninterrupted
-    def close(self, reason: Status = _LOST) -> None:
+    def close(self, reason: Status = _CONNECTION_LOST) -> None:
         """Fail the calls in flight and close the connection. Idempotent."""
         self._stop_new_calls()
         streams = list(self._http2.streams.values())
         self._http2.streams.clear()
         for stream in streams:
-            self._finish(stream, reason.copy())
+            self._finish_call(stream, reason.copy())
         self._output.close()
-        self._watching.cancel()
+        self._keep_alive_scope.cancel()
         while self._pings:
             self._pings.popleft().set()
         self.handshake_done.set()
@@ -386,9 +390,8 @@ def _status_of_reset(code: int) -> Status:
 
 def _not_http2(data: bytes, violation: str) -> Status:
     """Return the failure for data that are not HTTP/2. Our own server explains itself in HTTP/1."""
-    head, _, body = (data.decode("ascii", "replace") if data.startswith(b"HTTP/1.") else "").partition(
-        "\r\n\r\n"
-    )
+    response = data.decode("ascii", "replace") if data.startswith(b"HTTP/1.") else ""
+    head, _, body = response.partition("\r\n\r\n")
     message = body[:200].partition("\n")[0].strip() or violation
     reason = head.partition(f"\r\n{REASON_TRAILER}: ")[2].partition("\r\n")[0]
     refusal = received_status(UNAVAILABLE, message, reason)
@@ -398,5 +401,5 @@ def _not_http2(data: bytes, violation: str) -> Status:
 
 
 def _notify_writable(stream: Stream) -> None:
-    if stream.call is not None and type(stream.call) is not _Unary:
+    if stream.call is not None and type(stream.call) is not _UnaryCall:
         stream.call.on_writable()

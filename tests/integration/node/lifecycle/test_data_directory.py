@@ -86,7 +86,7 @@ async def test_a_joining_member_is_not_ready_until_it_votes(tmp_path, monkeypatc
     async with growing(tmp_path, 2) as members:
         first, second = members.all
         with monkeypatch.context() as patch:
-            patch.setattr(MemberChanges, "_caught_up", lambda self: [])
+            patch.setattr(MemberChanges, "_caught_up_followers", lambda self: [])
             member_id = await add(first, second)
             await start(members, second)
             await second.get(b"key")

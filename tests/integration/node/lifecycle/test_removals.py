@@ -84,7 +84,7 @@ async def test_a_member_whose_disk_blocks_all_commits_can_be_removed(tmp_path):
 
 
 async def test_a_removal_waits_for_a_promotion_that_is_about_to_happen(tmp_path, monkeypatch):
-    promote, is_asked = member_changes.MemberChanges._promote, trio.Event()
+    promote, is_asked = member_changes.MemberChanges._promote_joining_members, trio.Event()
     awaits_promotion = member_changes.MemberChanges._awaits_promotion
 
     async def promote_late(changes):
@@ -95,7 +95,7 @@ async def test_a_removal_waits_for_a_promotion_that_is_about_to_happen(tmp_path,
         is_asked.set()
         return awaits_promotion(changes, removed)
 
-    monkeypatch.setattr(member_changes.MemberChanges, "_promote", promote_late)
+    monkeypatch.setattr(member_changes.MemberChanges, "_promote_joining_members", promote_late)
     monkeypatch.setattr(member_changes.MemberChanges, "_awaits_promotion", note_question)
     async with growing(tmp_path, 2) as members:
         old, new = members.all

@@ -163,7 +163,7 @@ async def about_to_end(
 def propose(member: Member, payload: bytes, kind: EntryKind = EntryKind.COMMANDS) -> None:
     """Propose a payload directly, bypassing all validation."""
     node = member.node
-    node._arrived.append(lambda: void(node.raft.propose(payload, kind)))
+    node._raft_inputs.append(lambda: void(node.raft.propose(payload, kind)))
     node._clock.wake()
 
 

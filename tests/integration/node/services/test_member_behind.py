@@ -85,7 +85,7 @@ async def test_calls_that_need_the_missing_entries_wait_and_the_others_do_not(tm
                 nursery.start_soon(note, slow.call, KV["Range"], rpc.RangeRequest(key=b"k"))
                 nursery.start_soon(note, slow.call, MAINTENANCE["HashKV"], rpc.HashKVRequest())
                 nursery.start_soon(note, create_watch, stream, b"k")
-                await until(lambda: any(not read.linearizable for read in slow.node.reads._waiting))
+                await until(lambda: any(not read.linearizable for read in slow.node.reads._awaiting_state))
                 assert await slow.get(b"k", serializable=True) is None
                 assert not revisions
         assert revisions == [2, 2, 2, 2]
@@ -178,7 +178,7 @@ async def test_a_revoked_user_sees_no_later_write(tmp_path, monkeypatch, cheap_h
                 await call("root", rpc.PutRequest(key=b"a/k", value=b"secret"))
                 for range_end in (b"", b"a0"):
                     nursery.start_soon(check_denied, range_end)
-                await until(lambda: sum(not read.internal for read in slow.node.reads._waiting) == 2)
+                await until(lambda: sum(not read.internal for read in slow.node.reads._awaiting_state) == 2)
             assert not any(sent.events for sent in await responses_until(watch, lambda sent: sent.canceled))
 
 
@@ -194,7 +194,7 @@ async def test_a_member_that_lacks_the_token_key_refuses_nobody(tmp_path, monkey
             sign_in = auth.AuthenticateRequest(name="ann", password="of ann")
             nursery.start_soon(slow.call, AUTH["Authenticate"], sign_in)
             nursery.start_soon(partial(slow.get, b"a/k", metadata={"token": tokens["ann"]}))
-            await until(lambda: len(slow.node.reads._waiting) >= 2)
+            await until(lambda: len(slow.node.reads._awaiting_state) >= 2)
 
 
 @pytest.mark.slow

@@ -204,7 +204,7 @@ async def test_a_unary_call_that_comes_while_the_server_stops(monkeypatch: pytes
         # As if the news had not arrived yet.
         monkeypatch.setattr("raftd.shared.http2.server.ServerConnection.take_no_more", lambda _: None)
         monkeypatch.setattr(
-            "raftd.shared.transport.client.connection.DialedConnection._go_away", lambda *_: None
+            "raftd.shared.transport.client.connection.DialedConnection._on_go_away", lambda *_: None
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call, channel, UNARY, b"wait")
