@@ -109,7 +109,7 @@ async def test_a_removal_waits_for_a_promotion_that_is_about_to_happen(tmp_path,
 
 
 async def test_a_leader_answers_its_own_removal_before_it_ends_a_proxys_streams(tmp_path, monkeypatch):
-    change = Cluster._change
+    change = Cluster._change_and_wait
 
     async def change_slowly(service, *arguments):
         member_id = await change(service, *arguments)
@@ -117,7 +117,7 @@ async def test_a_leader_answers_its_own_removal_before_it_ends_a_proxys_streams(
         await trio.sleep(5 * config.SHUTDOWN_SETTLE_S)  # a reply that is later than the node's fixed pause
         return member_id
 
-    monkeypatch.setattr(Cluster, "_change", change_slowly)
+    monkeypatch.setattr(Cluster, "_change_and_wait", change_slowly)
     monkeypatch.setattr("raftd.lifecycle.server.SHUTDOWN_STEP_S", BOUND_S)
     async with serving(tmp_path, 3) as members, proxy_of(members) as proxy:
         leader = await members.leader()
