@@ -112,7 +112,11 @@ class Task:
     @property
     def needs_keys(self) -> bool:
         """True if etcdload expects its keys to exist."""
-        return self.stock_operation in _ON_EXISTING_KEYS if self.stock_operation else self.operation == "get"
+        return (
+            self.stock_operation in _OPERATIONS_ON_EXISTING_KEYS
+            if self.stock_operation
+            else self.operation == "get"
+        )
 
     @property
     def what(self) -> str:
@@ -153,14 +157,14 @@ STOCK_OPERATIONS: Final = {
     "delete": "delete",
 }
 """Common operations other than puts and gets, by their etcdload names."""
-_ON_EXISTING_KEYS: Final = ("update", "prev", "range", "gets", "stm", "delete")
+_OPERATIONS_ON_EXISTING_KEYS: Final = ("update", "prev", "range", "gets", "stm", "delete")
 _FEW_CONTENDERS: Final = 4
-"""A lock seldom has more, and its rate depends much on their number."""
-_ONLY_READING: Final = ("range", "prefix", "gets", "keepalive", "watch")
+"""A lock seldom has more contenders than this, and its rate depends much on their number."""
+_READ_ONLY_OPERATIONS: Final = ("range", "prefix", "gets", "keepalive", "watch")
 
 
 def _stock_task(name: str, clients: int, **fields: Any) -> Task:
-    operation: Operation = "get" if name in _ONLY_READING else "put"
+    operation: Operation = "get" if name in _READ_ONLY_OPERATIONS else "put"
     return Task(operation, "linearizable", clients, stock_operation=name, **fields)
 
 
@@ -204,11 +208,11 @@ RANDOM_KEYS: Final = (
 def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
     consistencies: tuple[Consistency, ...] = ("linearizable", "serializable")
     gets = [Task("get", kind, clients) for kind in consistencies for clients in (1, 64, 256)]
-    usual = (64,) if quick else (1, 64, 256)
+    client_counts = (64,) if quick else (1, 64, 256)
     others = [
         _stock_task(name, clients)
         for name in STOCK_OPERATIONS
-        for clients in (sorted({*usual, _FEW_CONTENDERS}) if name == "handover" else usual)
+        for clients in (sorted({*client_counts, _FEW_CONTENDERS}) if name == "handover" else client_counts)
         if peer_load is not None
     ]
     return [*PUTS, EQUAL_RATE, *gets, Task("mixed", "linearizable", 64), *others, STEADY_STATE]
@@ -216,7 +220,7 @@ def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
 
 @dataclass(slots=True)
 class Comparison:
-    """A comparison of running clusters. `progress` shows the progress."""
+    """A comparison of running clusters. `peer_load` is the compiled load generator, if there is one."""
 
     clusters: Mapping[System, ClusterUnderTest]
     peer_load: PeerLoad | None
@@ -268,32 +272,32 @@ class Comparison:
     async def rounds(self, steps: Sequence[Step], runs: list[Run], stop: trio.Event) -> None:
         """Run all steps, and append the results to `runs` in order. `stop` ends them after the current run.
         Raises LoadFailed, ClusterFailed."""
-        for number, task, access_path in steps:
+        for round_number, task, access_path in steps:
             if stop.is_set():
                 break
             length_s = self.estimate_s(task, access_path)
-            self.progress.step(f"{task.name}: round {number}: {access_path.title}", length_s)
+            self.progress.step(f"{task.name}: round {round_number}: {access_path.title}", length_s)
             cluster = self.clusters[access_path.system]
             busy_log = Path(cluster.record.nodes[0].log).with_name("busy.log")
             async with _busy_loops(task.busy_loops, busy_log), _puts_beside(task, cluster):
-                rate = rate_for(task, number, runs)
+                rate = rate_for(task, round_number, runs)
                 if task.is_compacting:
                     outcomes = [await self._run_compacting(access_path, task)]
                 else:
-                    outcomes = await self._run(access_path, task, rate, is_first=number == 1)
-            which = Round(
-                round=number,
+                    outcomes = await self._run(access_path, task, rate, is_first=round_number == 1)
+            labels = Round(
+                round=round_number,
                 task=task.name,
                 what=task.what,
                 clients=task.clients,
                 way=access_path.name,
                 rate=rate,
             )
-            runs.extend({**which, **figures, **cost} for figures, cost in outcomes)
+            runs.extend({**labels, **figures, **cost} for figures, cost in outcomes)
 
     async def _run_compacting(self, access_path: AccessPath, task: Task) -> tuple[Generated, Cost]:
         async with compacting(self.clusters[access_path.system]) as compactions:
-            ((figures, cost),) = await self._run(access_path, task, None, is_first=False)
+            ((figures, cost),) = await self._run(access_path, task, rate=None, is_first=False)
         figures["errors"] |= compactions.errors
         cost["compactions"] = compactions.count
         cost["compaction_catch_up_s"] = round(compactions.catch_up_s, 3)
@@ -310,9 +314,9 @@ class Comparison:
             return usage(cluster.pids)
 
         outcomes: list[tuple[Generated, Cost]] = []
-        peer_load = (
-            self.peer_load if access_path.stock and self.peer_load and self.peer_load.can(workload) else None
-        )
+        peer_load = None
+        if access_path.stock and self.peer_load and self.peer_load.can(workload):
+            peer_load = self.peer_load
         if task.is_production and peer_load is None:
             raise LoadFailed("--production needs a --peer-load that supports etcdload's -rate flag")
         if peer_load is None or not (task.prefers_peer_load or self.peer_load_only):
@@ -321,7 +325,7 @@ class Comparison:
             result = await generate(workload, processes, sample=sample, on_interval=self.progress.take)
             figures = round_figures(result)
             outcomes.append(
-                (figures, _used(result.before, result.after, result.recording.completed_in_window))
+                (figures, _cost_between(result.before, result.after, result.recording.completed_in_window))
             )
         if peer_load is not None:
             if task.needs_keys and (is_first or task.operation != "get"):
@@ -339,7 +343,7 @@ class Comparison:
                 "unsent": compiled.unsent,
                 "keys_not_found": compiled.keys_not_found,
             }
-            outcomes.append((figures, _used(before, sample(), compiled.operations)))
+            outcomes.append((figures, _cost_between(before, sample(), compiled.operations)))
         return outcomes
 
     async def _workload(self, access_path: AccessPath, task: Task, rate: float | None = None) -> Workload:
@@ -436,7 +440,7 @@ def rate_for(task: Task, round_number: int, runs: list[Run]) -> float | None:
     """Return the task's target operations per second, or None for a closed loop."""
     if task.share_of_peer is None:
         return task.rate
-    greatest = max(
+    etcd_best_rate = max(
         (
             float(run["ops_per_s"])
             for run in runs
@@ -445,17 +449,19 @@ def rate_for(task: Task, round_number: int, runs: list[Run]) -> float | None:
         ),
         default=0.0,
     )
-    return max(1.0, round(task.share_of_peer * greatest))
+    return max(1.0, round(task.share_of_peer * etcd_best_rate))
 
 
-def _used(before: Usage, after: Usage, operations: int) -> Cost:
+def _cost_between(before: Usage, after: Usage, operations: int) -> Cost:
     cpu_s = after.cpu_s - before.cpu_s
     machine_s = after.machine_s - before.machine_s
-    each_s = [total_s - before.cpu_s_by_pid.get(pid, 0.0) for pid, total_s in after.cpu_s_by_pid.items()]
+    per_process_s = [
+        total_s - before.cpu_s_by_pid.get(pid, 0.0) for pid, total_s in after.cpu_s_by_pid.items()
+    ]
     return {
         "cpu_s_per_1000": round(1000 * cpu_s / operations, 6) if operations else None,
-        "busiest_cpu_s_per_1000": round(1000 * max(each_s) / operations, 6)
-        if operations and each_s
+        "busiest_cpu_s_per_1000": round(1000 * max(per_process_s) / operations, 6)
+        if operations and per_process_s
         else None,
         "resident_bytes": after.resident_bytes,
         "anonymous_bytes": after.anonymous_bytes,

@@ -43,22 +43,22 @@ async def serve(
     endpoints: Sequence[str],
     name: str,
     workers: int,
-    start: Barrier,
-    taken: Synchronized[int],
+    start_barrier: Barrier,
+    jobs_taken: Synchronized[int],
     keeps_its_job: bool,
 ) -> None:
     async def work() -> None:
         while True:
             async with queue.take():
-                with taken.get_lock():
-                    taken.value += 1
+                with jobs_taken.get_lock():
+                    jobs_taken.value += 1
                 if keeps_its_job:
                     await trio.sleep_forever()
 
     async with Client(endpoints, timeout=TIMEOUT_S) as client, trio.open_nursery() as tasks:
         queue = client.queue(name, ttl=TIMEOUT_S)
         await client.get(name)
-        await trio.to_thread.run_sync(start.wait)
+        await trio.to_thread.run_sync(start_barrier.wait)
         for _ in range(workers):
             tasks.start_soon(work)
 
@@ -71,23 +71,26 @@ def working(
 
     def wait_for(count: int) -> None:
         deadline = time.monotonic() + TIMEOUT_S
-        while taken.value < count:
+        while jobs_taken.value < count:
             if not all(process.is_alive() for process in processes):
                 sys.exit("a worker failed: see its error above")
             if time.monotonic() > deadline:
                 sys.exit(
-                    f"the workers took {taken.value} of {count} jobs in {TIMEOUT_S} s: run clientctl doctor"
+                    f"the workers took {jobs_taken.value} of {count} jobs in {TIMEOUT_S} s: run clientctl "
+                    "doctor"
                 )
             time.sleep(POLL_S)
 
-    context, count = multiprocessing.get_context("spawn"), min(PROCESSES, workers)
-    start, taken = context.Barrier(count + 1), context.Value("q")
-    arguments = (serve, endpoints, name, workers // count, start, taken, keeps_its_job)
-    processes = [context.Process(target=trio.run, args=arguments) for _ in range(count)]
+    context = multiprocessing.get_context("spawn")
+    process_count = min(PROCESSES, workers)
+    start_barrier = context.Barrier(process_count + 1)
+    jobs_taken = context.Value("q")
+    arguments = (serve, endpoints, name, workers // process_count, start_barrier, jobs_taken, keeps_its_job)
+    processes = [context.Process(target=trio.run, args=arguments) for _ in range(process_count)]
     for process in processes:
         process.start()
     try:
-        start.wait(TIMEOUT_S)
+        start_barrier.wait(TIMEOUT_S)
         yield wait_for
     finally:
         for process in processes:

@@ -116,9 +116,9 @@ def find_cluster(options: ServerOptions) -> tuple[tuple[str, ...], Credentials]:
         dialling(tls)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    user, known = name_and_password(settings.get("user", ""), settings.get("password", ""))
-    password = known or ""
-    if known == "":  # identified by the certificate
+    user, configured_password = name_and_password(settings.get("user", ""), settings.get("password", ""))
+    password = configured_password or ""
+    if configured_password == "":  # identified by the certificate
         user = ""
     if user and not password:
         if not sys.stdin.isatty():

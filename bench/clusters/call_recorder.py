@@ -17,7 +17,8 @@ TOGGLE: Final = signal.SIGURG
 
 
 def main() -> None:
-    file, module = Path(sys.argv.pop(1)), sys.argv.pop(1)
+    file = Path(sys.argv.pop(1))
+    module = sys.argv.pop(1)
     monitoring, tool = sys.monitoring, sys.monitoring.PROFILER_ID
     calls: Counter[str] = Counter()
 

@@ -130,20 +130,20 @@ class ClusterUnderTest:
         self, timeout_s: float, entries_behind: int
     ) -> tuple[str, dict[str, StatusResponse]]:
         """Like `until_steady`, but also return every node's status, which a later poll may lack."""
-        silent: list[str] = []
+        silent_names: list[str] = []
         with trio.move_on_after(timeout_s):
             while True:
                 statuses = await self.statuses()
-                silent = [node.name for node in self.record.nodes if node.name not in statuses]
+                silent_names = [node.name for node in self.record.nodes if node.name not in statuses]
                 leaders = {status.leader for status in statuses.values()}
-                applied = [status.raftAppliedIndex for status in statuses.values()]
+                applied_indexes = [status.raftAppliedIndex for status in statuses.values()]
                 if len(statuses) == len(self.record.nodes) and len(leaders) == 1 and 0 not in leaders:
                     by_id = {status.header.member_id: name for name, status in statuses.items()}
                     leader = by_id.get(leaders.pop())
-                    if leader is not None and max(applied) - min(applied) <= entries_behind:
+                    if leader is not None and max(applied_indexes) - min(applied_indexes) <= entries_behind:
                         return leader, statuses
                 await trio.sleep(FAILOVER_POLL_S)
-        who = f": {', '.join(silent)} did not answer" if silent else ""
+        who = f": {', '.join(silent_names)} did not answer" if silent_names else ""
         raise ClusterFailed(f"the members are not all running and in agreement after {timeout_s:g} s{who}")
 
 
@@ -163,7 +163,7 @@ def _start_detached(node: NodeRecord) -> subprocess.Popen[bytes]:
 def adopted(directory: Path) -> ClusterUnderTest:
     """Attach to the cluster run by `bench cluster --data-dir DIRECTORY`. Raises ClusterFailed."""
     try:
-        return ClusterUnderTest(read_record(directory), directory, {}, {})
+        return ClusterUnderTest(read_record(directory), directory, prefixes={}, children={})
     except FileNotFoundError:
         raise ClusterFailed(f"no raftd-bench cluster is running in {directory}") from None
     except (ValueError, KeyError, TypeError, OSError) as error:

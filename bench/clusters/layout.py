@@ -62,14 +62,14 @@ def open_layout(
     """
     path = directory / "layout.json"
     if not path.exists():
-        layout = _choose(nodes or 3, 1 if proxies is None else proxies, guard, tls=bool(tls))
+        layout = _new_layout(nodes or 3, 1 if proxies is None else proxies, guard, tls=bool(tls))
         if round_trip_ms:
             layout = replace(
                 layout, round_trip_ms=round_trip_ms, relay_ports=relay_ports(len(layout.nodes), guard)
             )
         write_json(path, asdict(layout))
         return layout
-    layout = _read(path)
+    layout = _read_layout(path)
     for requested, existing, what in ((nodes, layout.nodes, "nodes"), (proxies, layout.proxies, "proxies")):
         if requested is not None and requested != len(existing):
             raise LayoutRefused(
@@ -92,7 +92,7 @@ def open_layout(
     return layout
 
 
-def _choose(nodes: int, proxies: int, guard: PortGuard, *, tls: bool) -> Layout:
+def _new_layout(nodes: int, proxies: int, guard: PortGuard, *, tls: bool) -> Layout:
     return Layout(
         token=f"local-{secrets.token_hex(8)}",
         nodes=tuple(NodeLayout(f"n{i}", guard.take_free(), guard.take_free()) for i in range(1, nodes + 1)),
@@ -101,7 +101,7 @@ def _choose(nodes: int, proxies: int, guard: PortGuard, *, tls: bool) -> Layout:
     )
 
 
-def _read(path: Path) -> Layout:
+def _read_layout(path: Path) -> Layout:
     try:
         return msgspec.json.decode(path.read_bytes(), type=Layout)
     except msgspec.DecodeError as error:

@@ -59,31 +59,20 @@ class Network:
     def make(self) -> None:
         """Create the namespaces and links. Raises ClusterFailed."""
         run_tool("ip", "netns", "add", self.hub)
-        _in(self.hub, "link", "set", "lo", "up")
-        _in(self.hub, "link", "add", "br0", "type", "bridge")
-        _in(self.hub, "addr", "add", f"{HUB_ADDRESS}/24", "dev", "br0")
-        _in(self.hub, "link", "set", "br0", "up")
+        _ip_in(self.hub, "link", "set", "lo", "up")
+        _ip_in(self.hub, "link", "add", "br0", "type", "bridge")
+        _ip_in(self.hub, "addr", "add", f"{HUB_ADDRESS}/24", "dev", "br0")
+        _ip_in(self.hub, "link", "set", "br0", "up")
         for number in self._numbers:
             inner = self.namespace(number)
             run_tool("ip", "netns", "add", inner)
-            _in(inner, "link", "set", "lo", "up")
-            _in(
-                inner,
-                "link",
-                "add",
-                "eth0",
-                "type",
-                "veth",
-                "peer",
-                "name",
-                f"port{number}",
-                "netns",
-                self.hub,
-            )
-            _in(inner, "addr", "add", f"{self.address(number)}/24", "dev", "eth0")
-            _in(inner, "link", "set", "eth0", "up")
-            _in(self.hub, "link", "set", f"port{number}", "master", "br0")
-            _in(self.hub, "link", "set", f"port{number}", "up")
+            _ip_in(inner, "link", "set", "lo", "up")
+            port = f"port{number}"
+            _ip_in(inner, "link", "add", "eth0", "type", "veth", "peer", "name", port, "netns", self.hub)
+            _ip_in(inner, "addr", "add", f"{self.address(number)}/24", "dev", "eth0")
+            _ip_in(inner, "link", "set", "eth0", "up")
+            _ip_in(self.hub, "link", "set", port, "master", "br0")
+            _ip_in(self.hub, "link", "set", port, "up")
 
     def remove(self) -> None:
         """Remove whichever namespaces were created."""
@@ -176,13 +165,13 @@ def network(nodes: int) -> Iterator[Network]:
     namespaces = Network(secrets.token_hex(3), nodes)
     try:
         namespaces.make()
-        _enter(namespaces.hub)
+        _enter_namespace(namespaces.hub)
         yield namespaces
     finally:
         namespaces.remove()
 
 
-def _enter(namespace: str) -> None:
+def _enter_namespace(namespace: str) -> None:
     descriptor = os.open(f"/run/netns/{namespace}", os.O_RDONLY | os.O_CLOEXEC)
     try:
         libc = ctypes.CDLL(None, use_errno=True)
@@ -192,12 +181,12 @@ def _enter(namespace: str) -> None:
         os.close(descriptor)
 
 
-def _in(namespace: str, *arguments: str) -> None:
+def _ip_in(namespace: str, *arguments: str) -> None:
     run_tool("ip", "-n", namespace, *arguments)
 
 
 def run_tool(*argv: str) -> None:
     """Run a program to completion. Raises ClusterFailed."""
-    done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT_S)
-    if done.returncode != 0:
-        raise ClusterFailed(f"`{' '.join(argv)}` failed: {done.stderr.strip()}")
+    result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT_S)
+    if result.returncode != 0:
+        raise ClusterFailed(f"`{' '.join(argv)}` failed: {result.stderr.strip()}")

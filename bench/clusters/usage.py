@@ -70,7 +70,8 @@ def thread_cpu_s(pid: int) -> dict[str, float]:
             text = task.read_text()
         except FileNotFoundError, ProcessLookupError:
             continue
-        name, fields = text[text.index("(") + 1 : text.rindex(")")], text.rpartition(")")[2].split()
+        name = text[text.index("(") + 1 : text.rindex(")")]
+        fields = text.rpartition(")")[2].split()
         spent[name] = spent.get(name, 0.0) + (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
     return spent
 

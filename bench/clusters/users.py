@@ -42,7 +42,8 @@ async def enable_users(cluster: ClusterUnderTest) -> None:
 def login_flags(directory: Path) -> tuple[str, ...]:
     """Return the flags with which etcdload logs in as the user that `enable_users` has added. `directory` has
     the clusters' certificates."""
-    tls, folder = client_tls(directory, CLIENT), directory / "etcdload"
+    tls = client_tls(directory, CLIENT)
+    folder = directory / "etcdload"
     folder.mkdir()
     for name, source in (("ca.crt", tls.cacert), ("client.crt", tls.cert), ("client.key", tls.key)):
         shutil.copy(source, folder / name)

@@ -73,9 +73,9 @@ def _summary(record: ClusterRecord) -> str:
     flags = f" --cacert {tls.cacert} --cert {tls.cert} --key {tls.key}" if tls else ""
     hint = f"All servers are ready. Try: clientctl --endpoints {endpoint}{flags} put greeting hello"
     # A browser normally has no client certificate, so the page is only suggested without TLS.
-    pages = (
-        [] if tls else [f"Watch it in a browser: {proxy.client_url}/status" for proxy in record.proxies[:1]]
-    )
+    pages = []
+    if record.proxies and not tls:
+        pages.append(f"Watch it in a browser: {record.proxies[0].client_url}/status")
     return "\n".join([*lines, hint, *pages, ""])
 
 
@@ -98,7 +98,9 @@ def claim(directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-async def _run_until_signal(starting: AbstractAsyncContextManager[ClusterUnderTest], directory: Path) -> None:
+async def _run_until_signal(
+    cluster_context: AbstractAsyncContextManager[ClusterUnderTest], directory: Path
+) -> None:
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
         async with trio.open_nursery() as nursery:
 
@@ -109,7 +111,7 @@ async def _run_until_signal(starting: AbstractAsyncContextManager[ClusterUnderTe
             nursery.start_soon(cancel_at_signal)
             record_path(directory).unlink(missing_ok=True)
             try:
-                async with starting as cluster:
+                async with cluster_context as cluster:
                     await _supervise(cluster, directory)
             finally:
                 record_path(directory).unlink(missing_ok=True)
@@ -142,11 +144,12 @@ def cluster(
     directory: Path, nodes: int | None, proxies: int | None, tls: bool | None, round_trip_ms: float | None
 ) -> None:
     """Run a cluster on this machine, in the foreground, until Ctrl-C or SIGTERM."""
-    directory, failure = directory.absolute(), None
+    directory = directory.absolute()
+    failure = None
     try:
         with claim(directory):
-            starting = local_cluster(directory, nodes, proxies, tls=tls, round_trip_ms=round_trip_ms)
-            trio.run(_run_until_signal, starting, directory)
+            cluster_context = local_cluster(directory, nodes, proxies, tls=tls, round_trip_ms=round_trip_ms)
+            trio.run(_run_until_signal, cluster_context, directory)
     except* ClusterFailed as failures:
         failure = first_error(failures)
     if failure is not None:

@@ -73,7 +73,7 @@ PRODUCTION_HEADLINE = ("put, 200 per second", "stock")
 FAILOVER_PATHS = ("proxy", "stock", "stock-nodes", "etcd")
 
 
-def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "trials"]) -> str:
+def _help_with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "trials"]) -> str:
     quick = f", or {QUICK[flag]:g} with --quick" if QUICK[flag] != FULL[flag] else ""
     return f"{text}. Default: {FULL[flag]:g}{quick}."
 
@@ -141,7 +141,9 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     type=click.Choice([path.name for path in ACCESS_PATHS if path.system != "third"]),
     help="Run only this access path, in addition to etcd. May be repeated.",
 )
-@click.option("--rounds", type=click.IntRange(1, 1000), help=_with_defaults("Runs of each row", "rounds"))
+@click.option(
+    "--rounds", type=click.IntRange(1, 1000), help=_help_with_defaults("Runs of each row", "rounds")
+)
 @click.option(
     "--seconds",
     "--duration",
@@ -152,12 +154,12 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
 @click.option(
     "--warmup",
     type=duration(0, 3600),
-    help=_with_defaults("Warm-up before each run", "warmup"),
+    help=_help_with_defaults("Warm-up before each run", "warmup"),
 )
 @click.option(
     "--trials",
     type=click.IntRange(0, config.TRIALS_MAX),
-    help=_with_defaults("Failovers of each kind, per access path", "trials"),
+    help=_help_with_defaults("Failovers of each kind, per access path", "trials"),
 )
 @click.option(
     "--processes",
@@ -207,14 +209,15 @@ def compare(
     if flags["production"]:
         flags["trials"] = 0
     _check_combination(flags, has_peer_load=bool(peer_load_command))
-    results, failed = _measure(flags, directory or Path(tempfile.gettempdir()))
+    results, was_cut_short = _measure(flags, directory or Path(tempfile.gettempdir()))
     task, access_path = PRODUCTION_HEADLINE if flags["production"] else HEADLINE
     document: CompareDocument = {**results, **headline(results["runs"], task, access_path)}
     plot = partial(plot_compare, document, plot_path) if plot_path else None
     publish(document, partial(tables, document), notes(document), json_path, markdown_path, plot)
-    if failed or any(
+    has_problems = any(
         figures["problems"] for paths in document["failover"].values() for figures in paths.values()
-    ):
+    )
+    if was_cut_short or has_problems:
         sys.exit(1)
     if failure := failure_of(errors_of(document["runs"])):
         raise click.ClickException(failure)
@@ -275,28 +278,32 @@ def _peer_programs(binary: str, third: str | None) -> dict[System, str]:
 
 
 @asynccontextmanager
-async def _clusters(
+async def _running_clusters(
     directory: Path, peers: Mapping[System, str], flags: CompareFlags
 ) -> AsyncIterator[dict[System, ClusterUnderTest]]:
     """Run raftd and its peers under the same conditions. Raises ClusterFailed."""
     for system in ("raftd", *peers):
         (directory / system).mkdir()
-    ours, tls = directory / "raftd", flags["production"]
+    raftd_directory = directory / "raftd"
+    uses_tls = flags["production"]
     round_trip_ms, delay_ms = flags.get("round_trip_ms"), flags.get("sync_delay_ms", 0)
-    peer_flags = [FAST_LOGIN] * tls + shlex.split(flags["peer_flags"])
+    peer_flags = [FAST_LOGIN] if uses_tls else []
+    peer_flags += shlex.split(flags["peer_flags"])
     async with AsyncExitStack() as stack:
-        starting = local_cluster(ours, tls=tls, round_trip_ms=round_trip_ms, sync_delay_ms=delay_ms)
-        clusters: dict[System, ClusterUnderTest] = {"raftd": await stack.enter_async_context(starting)}
+        cluster_context = local_cluster(
+            raftd_directory, tls=uses_tls, round_trip_ms=round_trip_ms, sync_delay_ms=delay_ms
+        )
+        clusters: dict[System, ClusterUnderTest] = {"raftd": await stack.enter_async_context(cluster_context)}
         for system, program in peers.items():
-            starting = local_etcd(
+            cluster_context = local_etcd(
                 program,
                 directory / system,
                 peer_flags,
-                certificates=ours if tls else None,
+                certificates=raftd_directory if uses_tls else None,
                 round_trip_ms=round_trip_ms,
                 sync_delay_ms=delay_ms,
             )
-            clusters[system] = await stack.enter_async_context(starting)
+            clusters[system] = await stack.enter_async_context(cluster_context)
         yield clusters
 
 
@@ -313,17 +320,17 @@ async def _run(
     stop = trio.Event()
     production_rows = RANDOM_KEYS if flags["random_keys"] else PRODUCTION
     rows = production_rows if flags["production"] else tasks(flags["quick"], peer_load)
-    chosen = chosen_tasks(rows, flags["wanted"], quick=flags["quick"])
-    if not chosen:
+    selected_tasks = chosen_tasks(rows, flags["wanted"], quick=flags["quick"])
+    if not selected_tasks:
         raise LoadFailed("--task matches no row; try 'put', '64 clients' or 'steady state'")
-    steps = list(order(flags["rounds"], chosen, paths))
-    failing = [path for path in paths if path.name in FAILOVER_PATHS]
-    failovers_s = len(SIGNAL_FAULTS) * len(failing) * flags["trials"] * config.COMPARE_TRIAL_S
+    steps = list(order(flags["rounds"], selected_tasks, paths))
+    failover_paths = [path for path in paths if path.name in FAILOVER_PATHS]
+    failovers_s = len(SIGNAL_FAULTS) * len(failover_paths) * flags["trials"] * config.COMPARE_TRIAL_S
     progress = StepProgress(0.0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         try:
-            async with _clusters(directory, peers, flags) as clusters:
+            async with _running_clusters(directory, peers, flags) as clusters:
                 if flags["production"] and peer_load is not None:
                     peer_load.add_flags(login_flags(directory / "raftd"))
                     peer_load.add_flags(["-random"] if flags["random_keys"] else [])
@@ -338,7 +345,8 @@ async def _run(
                     flags["compacting_seconds"],
                     flags["random_keys"] or 0,
                 )
-                progress.expect(sum(comparison.estimate_s(*step[1:]) for step in steps) + failovers_s)
+                rounds_s = sum(comparison.estimate_s(task, path) for _, task, path in steps)
+                progress.expect(rounds_s + failovers_s)
                 await comparison.prepare(rows[0].value_bytes)
                 if flags["production"]:
                     for cluster in clusters.values():
@@ -349,9 +357,16 @@ async def _run(
                 await comparison.rounds(steps, document["runs"], stop)
                 if flags["trials"]:
                     for name, fault in SIGNAL_FAULTS.items():
-                        found = document["failover"][name]
-                        await _failovers(
-                            clusters, failing, name, fault, flags["trials"], found, progress, stop
+                        figures_by_path = document["failover"][name]
+                        await _run_failovers(
+                            clusters,
+                            failover_paths,
+                            name,
+                            fault,
+                            flags["trials"],
+                            figures_by_path,
+                            progress,
+                            stop,
                         )
         finally:
             progress.close()
@@ -359,25 +374,29 @@ async def _run(
         nursery.cancel_scope.cancel()
 
 
-async def _failovers(
+async def _run_failovers(
     clusters: Mapping[System, ClusterUnderTest],
     paths: list[AccessPath],
     fault_name: str,
     fault: Fault,
     trials: int,
-    found: dict[str, PathFailovers],
+    figures_by_path: dict[str, PathFailovers],
     progress: StepProgress,
     stop: trio.Event,
 ) -> None:
-    """Run the failover trials, alternating between the clusters."""
-    done: dict[AccessPath, list[Trial]] = {path: [] for path in paths}
+    """Run the failover trials, alternating between the clusters, and record them in `figures_by_path`."""
+    trials_by_path: dict[AccessPath, list[Trial]] = {path: [] for path in paths}
 
     def on_start(path: AccessPath, number: int) -> None:
         progress.step(f"{display_name(fault_name)} {number}/{trials}: {path.title}", config.COMPARE_TRIAL_S)
 
     def on_trial(path: AccessPath, trial: Trial) -> None:
-        done[path].append(trial)
-        found[path.name] = {"title": path.title, "rate": config.FAILOVER_RATE, **failover_figures(done[path])}
+        trials_by_path[path].append(trial)
+        figures_by_path[path.name] = {
+            "title": path.title,
+            "rate": config.FAILOVER_RATE,
+            **failover_figures(trials_by_path[path]),
+        }
 
     async with AsyncExitStack() as stack:
         runs: dict[AccessPath, FailoverRun] = {}

@@ -66,10 +66,12 @@ async def clientctl(endpoint: str, *arguments: str) -> str:
     say(click.style("$ clientctl " + " ".join(arguments), fg="cyan"))
     command = [*programs.command("clientctl", "--endpoints", endpoint, *_LONG_TIMEOUTS, *arguments)]
     with fail_after_idle(STEP_BOUND_S):
-        done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-    if done.returncode != 0:
-        raise DemonstrationFailed(f"clientctl exited with {done.returncode}: {done.stderr.decode().strip()}")
-    printed: str = done.stdout.decode()
+        result = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+    if result.returncode != 0:
+        raise DemonstrationFailed(
+            f"clientctl exited with {result.returncode}: {result.stderr.decode().strip()}"
+        )
+    printed: str = result.stdout.decode()
     for line in printed.splitlines():
         say(line)
     return printed
@@ -96,13 +98,13 @@ async def measure(endpoint: str, operation: Operation, clients: int) -> Row:
 
 async def start_up_ms(endpoint: str) -> float:
     """Return the wall time of a `clientctl get` process, as the median of five runs."""
-    took = []
+    durations_s = []
     for _ in range(5):
         begin = time.monotonic()
         command = [*programs.command("clientctl", "--endpoints", endpoint, "get", "greeting")]
         await trio.run_process(command, stdout=subprocess.DEVNULL)
-        took.append(time.monotonic() - begin)
-    return sorted(took)[2] * 1000
+        durations_s.append(time.monotonic() - begin)
+    return sorted(durations_s)[2] * 1000
 
 
 # The demo script.
@@ -113,7 +115,8 @@ async def demonstrate(directory: Path) -> None:
     async with local_cluster(directory) as cluster:
         for entry in cluster.record.processes:
             say(f"{entry.name}  pid {entry.pid:<8} {entry.client_url}")
-        proxy, nodes = cluster.endpoints[0], ",".join(cluster.node_endpoints)
+        proxy = cluster.endpoints[0]
+        nodes = ",".join(cluster.node_endpoints)
 
         step("Put and get, through the proxy")
         await clientctl(proxy, "put", "greeting", "hello")
@@ -138,7 +141,8 @@ async def kill_the_leader(cluster: ClusterUnderTest, probe: Probe) -> float:
     await probe.until_served_since(time.time() + config.FAILOVER_LEAD_S)
     leader = await cluster.until_steady(math.inf, config.FAILOVER_ENTRIES_BEHIND)
     step(f"Killing the leader {leader} with SIGKILL during {probe.rate:g} puts per second")
-    fault, killed_at = Kill(), time.time()
+    fault = Kill()
+    killed_at = time.time()
     fault.inject(cluster, leader)
     await probe.until_served_since(killed_at + config.FAILOVER_TRAIL_S)
     gap = longest_gap(probe.writes, killed_at)
@@ -168,7 +172,8 @@ async def check_the_puts(client: Client, probe: Probe) -> None:
 
 async def bring_a_folder_back(client: Client, proxy: str, directory: Path) -> None:
     step("Deleting a folder, compacting its history, and restoring it from the continuous backup")
-    url, log = str(directory / "backup"), directory / "backup.log"
+    url = str(directory / "backup")
+    log = directory / "backup.log"
     await client.put("config/colour", "green")
     await client.put("config/size", "large")
     say(click.style(f"$ clientctl backup run {url} &", fg="cyan"))

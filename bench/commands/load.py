@@ -178,7 +178,9 @@ class _Options(ServerOptions):
 @combined(*OPTIONS)
 def put(total: int | None, distribution: Distribution, **flags: Unpack[_Options]) -> None:
     """Write keys, and measure throughput and latency."""
-    _report(replace(_workload("put", flags, total), distribution=distribution), flags, fill_keys=False)
+    _run_and_report(
+        replace(_build_workload("put", flags, total), distribution=distribution), flags, fill_keys=False
+    )
 
 
 @click.command()
@@ -191,8 +193,10 @@ def get(
     **flags: Unpack[_Options],
 ) -> None:
     """Read keys, and measure throughput and latency."""
-    workload = replace(_workload("get", flags, total), distribution=distribution, consistency=consistency)
-    _report(workload, flags, fill_keys=fill)
+    workload = replace(
+        _build_workload("get", flags, total), distribution=distribution, consistency=consistency
+    )
+    _run_and_report(workload, flags, fill_keys=fill)
 
 
 @click.command()
@@ -216,8 +220,10 @@ def mixed(
     **flags: Unpack[_Options],
 ) -> None:
     """Read and write keys, and measure throughput and latency."""
-    workload = replace(_workload("mixed", flags, total), distribution=distribution, consistency=consistency)
-    _report(replace(workload, read_ratio=read_ratio), flags, fill_keys=fill)
+    workload = replace(
+        _build_workload("mixed", flags, total), distribution=distribution, consistency=consistency
+    )
+    _run_and_report(replace(workload, read_ratio=read_ratio), flags, fill_keys=fill)
 
 
 @click.command()
@@ -231,24 +237,30 @@ def watch(**flags: Unpack[_Options]) -> None:
     if flags["value_size"] < HEADER.size:
         raise click.UsageError(f"--value-size must be at least {HEADER.size} for a watch")
     flags["rate"] = flags["rate"] or 50.0
-    _report(replace(_workload("watch", flags, None), token=secrets.token_hex(4)), flags, fill_keys=False)
+    _run_and_report(
+        replace(_build_workload("watch", flags, total=None), token=secrets.token_hex(4)),
+        flags,
+        fill_keys=False,
+    )
 
 
-def _workload(operation: Operation, flags: _Options, total: int | None) -> Workload:
+def _build_workload(operation: Operation, flags: _Options, total: int | None) -> Workload:
     """Fill in the defaults that depend on other options. Raises UsageError."""
     rate, seconds, processes = flags["rate"], flags["seconds"], flags["processes"]
-    connections, clients = flags["connections"] or processes, flags["clients"]
+    connections = flags["connections"] or processes
+    clients = flags["clients"]
     if clients is None:
-        clients = (
-            clients_for_rate(rate, flags["timeout"], connections) if rate and operation != "watch" else 1
-        )
+        clients = 1
+        if rate and operation != "watch":
+            clients = clients_for_rate(rate, flags["timeout"], connections)
     if seconds is not None and total is not None:
         raise click.UsageError("--seconds and --total cannot be used together")
     if processes > clients:
         raise click.UsageError(f"--processes {processes} is more than --clients {clients}")
     if total is not None and total < processes:
         raise click.UsageError(f"--total {total} is less than --processes {processes}")
-    seconds = 10.0 if seconds is None and total is None else seconds
+    if seconds is None and total is None:
+        seconds = 10.0
     if rate is not None and seconds is not None and rate * seconds < 1:
         raise click.UsageError(f"at --rate {rate:g} no operation would be sent within {seconds:g} s")
     if not processes <= connections <= clients:
@@ -275,12 +287,12 @@ def _workload(operation: Operation, flags: _Options, total: int | None) -> Workl
     return workload if flags["connections"] else workload.with_default_connections(processes)
 
 
-def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
+def _run_and_report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
     processes, json_path, plot_path = flags["processes"], flags["json_path"], flags["plot_path"]
     failure: str | None = None
     host_before = host()
     try:
-        figures = _disk_figures(flags["disk_directory"], workload.endpoints)
+        disk_figures = _disk_figures(flags["disk_directory"], workload.endpoints)
         prefix = trio.run(own_prefix, workload) if flags["prefix"] is None else flags["prefix"]
         if prefix is not None:
             workload = below_fresh_prefix(replace(workload, prefix=prefix))
@@ -289,7 +301,7 @@ def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
         failure = first_error(failures)
     if failure is not None:
         raise click.ClickException(failure)
-    document = load_document(workload, processes, result, figures, cluster)
+    document = load_document(workload, processes, result, disk_figures, cluster)
     document["host"] = host_before
     with shown_afterwards(summary(document), json_path, is_partial=document["interrupted"]):
         if json_path is not None:
@@ -322,29 +334,30 @@ async def _measure(workload: Workload, processes: int, fill_keys: bool) -> tuple
     """Check the endpoints, and run the load until it ends or a signal arrives. Return the samples, and a
     description of the cluster."""
     workload = await announce_and_probe(workload)
-    if workload.connections < (endpoints := len(workload.endpoints)):
-        remedy = f"to use all of them, specify --connections {endpoints} and at least as many --clients"
+    endpoint_count = len(workload.endpoints)
+    if workload.connections < endpoint_count:
+        remedy = f"to use all of them, specify --connections {endpoint_count} and at least as many --clients"
         click.echo(f"Each connection uses one endpoint at a time; {remedy}.", err=True)
     cluster = described((await take_reading(workload)).status)
-    allowed = await writes_allowed(workload)
+    allowed_writes = await writes_allowed(workload)
     if fill_keys:
-        check_space(workload.key_space, allowed, "lower --key-space")
-        allowed -= workload.key_space
+        check_space(workload.key_space, allowed_writes, "lower --key-space")
+        allowed_writes -= workload.key_space
     if workload.operation == "watch":
         assert workload.rate is not None
         assert workload.seconds is not None
         check_space(
-            math.ceil(workload.rate * (workload.warmup_s + workload.seconds)), allowed, "lower --rate"
+            math.ceil(workload.rate * (workload.warmup_s + workload.seconds)), allowed_writes, "lower --rate"
         )
     elif workload.reads_share < 1:
-        check_space(processes, allowed, "lower --value-size")
+        check_space(processes, allowed_writes, "lower --value-size")
     stop = trio.Event()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         async with nullcontext() if _keeps_keys(workload) else removed_afterwards(workload):
             if fill_keys:
                 await _fill(workload, stop)
-            result = await _generate(replace(workload, writes_max=allowed), processes, stop)
+            result = await _generate(replace(workload, writes_max=allowed_writes), processes, stop)
         nursery.cancel_scope.cancel()
     return result, cluster
 
@@ -356,7 +369,9 @@ async def _generate(workload: Workload, processes: int, stop: trio.Event) -> Loa
         total=workload.total,
     )
     try:
-        return await generate(workload, processes, sample=_nothing, on_interval=progress.take, stop=stop)
+        return await generate(
+            workload, processes, sample=_sample_nothing, on_interval=progress.take, stop=stop
+        )
     finally:
         progress.close()
 
@@ -371,12 +386,12 @@ async def _fill(workload: Workload, stop: trio.Event) -> None:
         progress.take(Interval(keys, 0, None))
 
     try:
-        written = await fill(workload, on_batch)
+        written_keys = await fill(workload, on_batch)
     finally:
         progress.close()
-    if written:
-        click.echo(f"Wrote {written:,} keys to read.", err=True)
+    if written_keys:
+        click.echo(f"Wrote {written_keys:,} keys to read.", err=True)
 
 
-def _nothing() -> None:
+def _sample_nothing() -> None:
     """Take no resource samples: the servers may be on other machines."""

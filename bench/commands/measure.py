@@ -75,9 +75,13 @@ class _Options(LiveOptions):
     wanted: str | None
 
 
-def _output_option(name: str, about: str) -> Callable[[Any], Any]:
-    about = f"{about} Default: raftd-report-TIME.{name}, unless the other format goes to standard output."
-    return click.option(f"--{name}", f"{name}_path", type=OutputPath(), callback=check_writable, help=about)
+def _output_option(name: str, help_text: str) -> Callable[[Any], Any]:
+    help_text = (
+        f"{help_text} Default: raftd-report-TIME.{name}, unless the other format goes to standard output."
+    )
+    return click.option(
+        f"--{name}", f"{name}_path", type=OutputPath(), callback=check_writable, help=help_text
+    )
 
 
 @click.command()
@@ -148,14 +152,17 @@ def measure(json_path: Path | None, html_path: Path | None, **flags: Unpack[_Opt
     """
     is_piped = any(path and names_standard_output(path) for path in (json_path, html_path))
     if not is_piped:
-        stem, context = f"raftd-report-{datetime.now():%Y%m%d-%H%M%S}", click.get_current_context()
+        stem = f"raftd-report-{datetime.now():%Y%m%d-%H%M%S}"
+        context = click.get_current_context()
         json_path = json_path or check_writable(context, None, Path(f"{stem}.json"))
         html_path = html_path or check_writable(context, None, Path(f"{stem}.html"))
     _check_combination(flags)
     document = _measure_over_ssh(flags) if flags["setup_directory"] else _measure_here(flags)
     is_partial = document["interrupted"]
-    shown = shown_afterwards(f"\n{summary(document)}", html_path, json_path, is_partial=is_partial)
-    with nullcontext() if is_started_over_ssh() else shown:
+    summary_afterwards = shown_afterwards(
+        f"\n{summary(document)}", html_path, json_path, is_partial=is_partial
+    )
+    with nullcontext() if is_started_over_ssh() else summary_afterwards:
         if json_path is not None:
             write_document(json_path, document)
         if html_path is not None:
@@ -163,14 +170,17 @@ def measure(json_path: Path | None, html_path: Path | None, **flags: Unpack[_Opt
     if not is_piped and not is_partial:
         with suppress(BrokenPipeError):
             click.echo(f"\nWrote {html_path} and {json_path}.")
-    if not is_started_over_ssh() and (failure := _failure(document, flags["min_rate"])):
+    if not is_started_over_ssh() and (failure := _failure_reason(document, flags["min_rate"])):
         raise click.ClickException(failure)
 
 
 def _check_combination(flags: _Options) -> None:
     if flags["local"]:
-        others = ("setup_directory", "failover", "yes", "cues", *SERVER_PARAMETERS)
-        refuse("cannot be used with --local, which starts its own cluster and kills its leader", *others)
+        conflicting_parameters = ("setup_directory", "failover", "yes", "cues", *SERVER_PARAMETERS)
+        refuse(
+            "cannot be used with --local, which starts its own cluster and kills its leader",
+            *conflicting_parameters,
+        )
         return
     refuse("needs --local", "directory", "tls")
     if flags["setup_directory"]:
@@ -180,7 +190,7 @@ def _check_combination(flags: _Options) -> None:
         refuse("needs --dir or --local; to cause the fault yourself, use --failover", "wanted")
 
 
-def _failure(document: MeasureDocument, min_rate: float | None) -> str | None:
+def _failure_reason(document: MeasureDocument, min_rate: float | None) -> str | None:
     """Return why the command exits with status 1, if it does."""
     if document["problems"]:
         return "writes were lost or applied twice"
@@ -188,8 +198,8 @@ def _failure(document: MeasureDocument, min_rate: float | None) -> str | None:
         return document["failure"]
     if run := document["min_rate"]:
         checks = min_rate_checks(run, document["flags"]["p99_ms"])
-        if missed := [check.text for check in checks if not check.passed]:
-            return f"--min-rate {min_rate:.10g} failed: {'; '.join(missed)}"
+        if failed_checks := [check.text for check in checks if not check.passed]:
+            return f"--min-rate {min_rate:.10g} failed: {'; '.join(failed_checks)}"
     elif min_rate is not None and document["interrupted"]:
         return "--min-rate was not checked, because the run ended early"
     elif min_rate is not None:
@@ -206,8 +216,10 @@ def _measure_over_ssh(flags: _Options) -> MeasureDocument:
         *forwarded_flags(flags, "protocol", "p99_ms", "min_rate", "seconds", "value_size"),
         *flags_on_command_line("failover"),
     ]
-    arguments += [] if flags["wanted"] else forwarded_flags(flags, "trials")
-    faults, trials = faults_by_signal(flags["wanted"]), flags["trials"] or config.OVER_SSH_TRIALS
+    if not flags["wanted"]:
+        arguments += forwarded_flags(flags, "trials")
+    faults = faults_by_signal(flags["wanted"])
+    trials = flags["trials"] or config.OVER_SSH_TRIALS
     order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
     return cast(MeasureDocument, in_current_form(run_over_ssh(order), "the client machine's result"))
 
@@ -225,7 +237,7 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         key_space=config.MEASURE_KEYS,
         **credentials._asdict(),
     )
-    recorded = MeasureFlags(
+    recorded_flags = MeasureFlags(
         endpoints=endpoints,
         seconds=flags["seconds"],
         value_size=workload.value_size,
@@ -237,7 +249,7 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         local=flags["local"],
     )
     document: MeasureDocument = {
-        **heading("measure", recorded, None),
+        **heading("measure", recorded_flags, None),
         "interrupted": True,
         "failure": "",
         "cluster": described(ClusterStatus()),
@@ -250,23 +262,25 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         "machines": [],
     }
     try:
-        trio.run(_on_local_cluster if flags["local"] else _on_running_cluster, workload, document, flags)
+        trio.run(
+            _measure_local_cluster if flags["local"] else _measure_running_cluster, workload, document, flags
+        )
     except* (NoServer, LoadFailed, ClusterFailed) as failures:
         document["failure"] = first_error(failures)
     if not any(run["operations"] for run in document["runs"]):
         errors = [text for run in document["runs"] for text in run["errors"]]
-        raise click.ClickException(
-            document["failure"] or f"no operation succeeded: {[*errors, 'interrupted'][0]}"
-        )
+        reason = errors[0] if errors else "interrupted"
+        raise click.ClickException(document["failure"] or f"no operation succeeded: {reason}")
     problems = [problem for figures in document["faults"].values() for problem in figures["problems"]]
     return document | {"finished_at": now(), "problems": problems}
 
 
-async def _on_running_cluster(workload: Workload, document: MeasureDocument, flags: _Options) -> None:
-    (operator, faults), trials = operator_of(flags["cues"]), flags["trials"] or 1
+async def _measure_running_cluster(workload: Workload, document: MeasureDocument, flags: _Options) -> None:
+    operator, faults = operator_of(flags["cues"])
+    trials = flags["trials"] or 1
 
-    async def observe_failovers(chosen: Workload, on_trial: OnTrial) -> None:
-        steady = replace(chosen, rate=config.FAILOVER_RATE, value_size=config.FAILOVER_VALUE_BYTES)
+    async def observe_failovers(chosen_workload: Workload, on_trial: OnTrial) -> None:
+        steady = replace(chosen_workload, rate=config.FAILOVER_RATE, value_size=config.FAILOVER_VALUE_BYTES)
         await observe(steady, operator, faults, trials, on_trial)
 
     failovers = Failovers(observe_failovers, trials) if flags["failover"] or flags["cues"] else None
@@ -275,26 +289,26 @@ async def _on_running_cluster(workload: Workload, document: MeasureDocument, fla
     )
 
 
-async def _on_local_cluster(workload: Workload, document: MeasureDocument, flags: _Options) -> None:
+async def _measure_local_cluster(workload: Workload, document: MeasureDocument, flags: _Options) -> None:
     click.echo("Starting a temporary cluster of three nodes and a proxy.", err=True)
-    base, trials = (
-        flags["directory"] or Path(tempfile.gettempdir()),
-        flags["trials"] or config.MEASURE_LOCAL_TRIALS,
-    )
+    base = flags["directory"] or Path(tempfile.gettempdir())
+    trials = flags["trials"] or config.MEASURE_LOCAL_TRIALS
     # A signal during the start is remembered. It ends the measurement, after which all is cleaned up.
     with at_signal(lambda: None), own_directory(base, "measure") as directory:
         async with local_cluster(directory, tls=flags["tls"]) as cluster, trio.open_nursery() as nursery:
-            watching_exits = trio.CancelScope()
+            exit_watch_scope = trio.CancelScope()
 
             async def watch_exits() -> None:
-                with watching_exits:
+                with exit_watch_scope:
                     await fail_at_first_exit(cluster)
 
-            async def fail_leaders(chosen: Workload, on_trial: OnTrial) -> None:
-                watching_exits.cancel()
+            async def fail_leaders(chosen_workload: Workload, on_trial: OnTrial) -> None:
+                exit_watch_scope.cancel()
                 for name in faults_by_signal(flags["wanted"] or "kill"):
                     fault = SIGNAL_FAULTS[name]
-                    async with failover_run(cluster, fault, protocol=chosen.protocol, with_logs=True) as run:
+                    async with failover_run(
+                        cluster, fault, protocol=chosen_workload.protocol, with_logs=True
+                    ) as run:
                         await run_trials({name: run}, trials, on_trial)
 
             nursery.start_soon(watch_exits)
@@ -304,4 +318,4 @@ async def _on_local_cluster(workload: Workload, document: MeasureDocument, flags
             await measure_cluster(
                 workload, document, failovers, prefix=flags["prefix"], may_switch_protocol=False
             )
-            watching_exits.cancel()
+            exit_watch_scope.cancel()

@@ -111,41 +111,45 @@ async def _run(
             result = await generate(workload, 1, sample=partial(_sample_cpu, cluster))
             if failure := failure_of(result.recording.errors + result.recording.warmup_errors):
                 raise LoadFailed(failure)
-            done = result.recording.completed_in_window
-            if not done:
+            completed = result.recording.completed_in_window
+            if not completed:
                 raise LoadFailed(f"no operation completed with {count} clients in {seconds:g} s")
-            spent = _spent(result.before, result.after, leader)
+            spent = _cpu_by_component(result.before, result.after, leader)
             spent = {"load generator": result.cpu_shares[0] * seconds, **spent}
-            columns[count] = {part: cpu_s / done * 1e6 for part, cpu_s in spent.items()}
+            columns[count] = {part: cpu_s / completed * 1e6 for part, cpu_s in spent.items()}
             columns[count]["all of them"] = sum(columns[count].values())
-            columns[count][f"{operation}s per second"] = done / seconds
-        return await _count(cluster, operation, leader) if 1 in clients else []
+            columns[count][f"{operation}s per second"] = completed / seconds
+        return await _count_lone_calls(cluster, operation, leader) if 1 in clients else []
 
 
-async def _count(cluster: ClusterUnderTest, operation: Operation, leader: str) -> list[list[str]]:
+async def _count_lone_calls(cluster: ClusterUnderTest, operation: Operation, leader: str) -> list[list[str]]:
     nodes = dict(zip((node.name for node in cluster.record.nodes), cluster.node_endpoints, strict=True))
     roles = {name: f"{'leader' if name == leader else 'follower'} {name}" for name in nodes}
     follower = min(nodes.keys() - {leader})
-    called = {roles[leader]: nodes[leader], roles[follower]: nodes[follower], "proxyd": cluster.endpoints[0]}
-    return [
-        [at, roles.get(name, "proxyd"), number(calls), number(switches), most_called]
-        for at, address in called.items()
-        for name, (calls, switches, most_called) in (
-            await count_lone_call(cluster, operation, address)
-        ).items()
-        if name in roles or at == "proxyd"
-    ]
+    targets = {roles[leader]: nodes[leader], roles[follower]: nodes[follower], "proxyd": cluster.endpoints[0]}
+    rows = []
+    for target, address in targets.items():
+        counts = await count_lone_call(cluster, operation, address)
+        for name, (calls, switches, most_called) in counts.items():
+            if name in roles or target == "proxyd":
+                rows.append([target, roles.get(name, "proxyd"), number(calls), number(switches), most_called])
+    return rows
 
 
 def _sample_cpu(cluster: ClusterUnderTest) -> _Times:
     return {entry.name: thread_cpu_s(entry.pid) for entry in cluster.record.processes}
 
 
-def _spent(before: _Times, after: _Times, leader: str) -> dict[str, float]:
+def _cpu_by_component(before: _Times, after: _Times, leader: str) -> dict[str, float]:
     """Return the CPU seconds of each component, with the followers summed."""
     spent: dict[str, float] = {}
     for name, threads in after.items():
-        who = "leader" if name == leader else "proxyd" if name.startswith("p") else "followers"
+        if name == leader:
+            who = "leader"
+        elif name.startswith("p"):
+            who = "proxyd"
+        else:
+            who = "followers"
         for thread, cpu_s in threads.items():
             stage = _STAGES.get(thread, _STAGES[""])
             part = who if who == "proxyd" else f"{who}: {stage}"

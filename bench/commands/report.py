@@ -42,10 +42,10 @@ class _Percentage(click.ParamType[float]):
     name = "percent"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        found = re.fullmatch(r"(\d+(?:\.\d+)?) ?%?", str(value))
-        if not found or math.isinf(float(found[1])):
+        match = re.fullmatch(r"(\d+(?:\.\d+)?) ?%?", str(value))
+        if not match or math.isinf(float(match[1])):
             self.fail(f"{value!r} is not a percentage, such as 20%", param, ctx)
-        return float(found[1]) / 100
+        return float(match[1]) / 100
 
 
 class _CannotJudge(click.ClickException):
@@ -73,7 +73,7 @@ def report(first: Path, second: Path, tolerance: float | None) -> None:
     except click.ClickException as refusal:
         raise refusal if tolerance is None else _CannotJudge(refusal.message) from None
     names = (first.name, second.name) if first.name != second.name else (str(first), str(second))
-    click.echo("\n".join(_comparison(before, after, names)))
+    click.echo("\n".join(_comparison_lines(before, after, names)))
     if tolerance is not None:
         _judge(before, after, names, tolerance)
 
@@ -82,18 +82,17 @@ def _judge(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str], to
     """Raise ClickException unless the second run is about as good as the first."""
     if reasons := regressions.reasons_not_to_compare(before, after, names):
         raise _CannotJudge(f"the runs are not comparable: {'; '.join(reasons)}")
-    changes, allowed = (
-        regressions.changes(before, after),
-        f"{100 * tolerance:g}%, a factor of {1 + tolerance:g}",
-    )
+    changes = regressions.changes(before, after)
+    tolerance_text = f"{100 * tolerance:g}%, a factor of {1 + tolerance:g}"
     if skipped := regressions.not_compared(before, after):
         click.echo("\n" + wrapped([f"Not compared, for lack of a figure in one run: {', '.join(skipped)}."]))
     worse = [str(change) for change in changes if change.is_worse_by_over(tolerance)]
-    if worse := [*worse, *regressions.failures(after)]:
+    worse += regressions.failures(after)
+    if worse:
         lines = wrapped(f"  {line}" for line in worse)
-        raise click.ClickException(f"{names[1]} has regressed (the tolerance is {allowed}):\n{lines}")
+        raise click.ClickException(f"{names[1]} has regressed (the tolerance is {tolerance_text}):\n{lines}")
     compared = f"{len(changes)} compared: {', '.join(change.name for change in changes)}"
-    click.echo("\n" + wrapped([f"No headline figure got worse by more than {allowed} ({compared})."]))
+    click.echo("\n" + wrapped([f"No headline figure got worse by more than {tolerance_text} ({compared})."]))
 
 
 def _read(path: Path) -> _AnyDocument:
@@ -104,18 +103,18 @@ def _read(path: Path) -> _AnyDocument:
     """
     document = read_document(path)
     with refused_if_damaged(str(path)):
-        if document["kind"] not in _ROWS:
+        if document["kind"] not in _ROW_BUILDERS:
             raise click.ClickException(
                 f"{path} is a run of `{document['kind']}`, which this release does not support; compare it "
                 "with the release that wrote it"
             )
-        list(_comparison(document, document, ("", "")))
+        list(_comparison_lines(document, document, ("", "")))
         regressions.reasons_not_to_compare(document, document, ("", ""))
         list(regressions.failures(document))
     return document
 
 
-def _comparison(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str]) -> Iterator[str]:
+def _comparison_lines(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str]) -> Iterator[str]:
     if before["kind"] == "measure":
         for pair in zip(*(key_figures(cast(MeasureDocument, run)) for run in (before, after)), strict=True):
             yield pair[0].title
@@ -124,12 +123,12 @@ def _comparison(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str
                 for name, figure in zip(names, pair, strict=True)
             )
         yield ""
-    yield aligned(("", *names, "after : before"), _ROWS[before["kind"]](before, after))
+    yield aligned(("", *names, "after : before"), _ROW_BUILDERS[before["kind"]](before, after))
     if before["kind"] != "disk":  # a disk result records no conditions
-        yield wrapped(_circumstances(before, after, names))
+        yield wrapped(_circumstance_lines(before, after, names))
 
 
-def _circumstances(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str]) -> Iterator[str]:
+def _circumstance_lines(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str]) -> Iterator[str]:
     differences = differing(before, after)
     yield ""
     yield "Also different:" if differences else "Same flags, machine, versions and commit."
@@ -216,14 +215,15 @@ def _outage_rows(title: str, old: FaultFigures, new: FaultFigures) -> list[Row]:
 
 def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
     rows: list[Row] = []
-    later = _runs_by_title(after)
+    new_runs = _runs_by_title(after)
     for title, old in _runs_by_title(before).items():
-        if new := later.get(title):
+        if new := new_runs.get(title):
             rows.append(_row(f"{title}: ops/s", old["ops_per_s"], new["ops_per_s"]))
             for name in ("p50", "p99"):
                 rows.append(_row(f"{title}: {name} ms", old["latency_ms"][name], new["latency_ms"][name]))
-    for fault in (fault for fault in before["faults"] if fault in after["faults"]):
-        rows += _outage_rows(display_name(fault), before["faults"][fault], after["faults"][fault])
+    for fault in before["faults"]:
+        if fault in after["faults"]:
+            rows += _outage_rows(display_name(fault), before["faults"][fault], after["faults"][fault])
     return rows
 
 
@@ -261,7 +261,7 @@ def _disk_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Row]
     return rows
 
 
-_ROWS: dict[Kind, Callable[[Any, Any], list[Row]]] = {
+_ROW_BUILDERS: dict[Kind, Callable[[Any, Any], list[Row]]] = {
     "measure": _measure_rows,
     "load": _load_rows,
     "failover": _failover_rows,
@@ -269,7 +269,7 @@ _ROWS: dict[Kind, Callable[[Any, Any], list[Row]]] = {
     "kubernetes": _kubernetes_rows,
     "disk": _disk_rows,
 }
-_NOTES: dict[Kind, Callable[[Any], list[str]]] = {
+_NOTE_BUILDERS: dict[Kind, Callable[[Any], list[str]]] = {
     "failover": outages.notes,
     "compare": compare_tables.notes,
 }
@@ -308,7 +308,8 @@ def _cluster_facts(document: _AnyDocument) -> dict[str, object]:
     if not document.get("cluster"):
         return {}
     recorded = cast(MeasureDocument, document)
-    cluster, is_temporary = recorded["cluster"], recorded["flags"].get("local")
+    cluster = recorded["cluster"]
+    is_temporary = recorded["flags"].get("local")
     facts: dict[str, object] = {
         "members": ", ".join(sorted(cluster["members"])) or None,
         "servers' releases": ", ".join(cluster["releases"]) or None,
@@ -318,27 +319,27 @@ def _cluster_facts(document: _AnyDocument) -> dict[str, object]:
         _SLOWEST_SYNC: cluster["sync_p99_ms"],
         _ROUND_TRIP: cluster["round_trip_ms"],
     }
-    for title, named in server_conditions(recorded):
+    for title, servers in server_conditions(recorded):
         # A proxy is named by its address, which a temporary cluster chooses at random.
-        text = named.replace(f" {recorded['flags']['endpoints'][0]}", "") if is_temporary else named
+        text = servers.replace(f" {recorded['flags']['endpoints'][0]}", "") if is_temporary else servers
         facts[title] = f"{facts[title]}; {text}" if title in facts else text
     return facts
 
 
 def warnings(document: _AnyDocument) -> list[str]:
     """Return the circumstances that make a run's figures less reliable."""
-    found = ["ended early"] if document.get("interrupted") else []
+    lines = ["ended early"] if document.get("interrupted") else []
     if document["kind"] == "load":
         load = cast(LoadDocument, document)
-        found += load_caveats(load)
+        lines += load_caveats(load)
         if load["generator"]["limited"]:
-            found.append("limited by the generator")
+            lines.append("limited by the generator")
         if load["generator"]["space_limit_reached"] or load["generator"]["operations_limit_reached"]:
-            found.append("ended early, at the limit of space or of samples")
+            lines.append("ended early, at the limit of space or of samples")
     elif document["kind"] == "measure":
-        found = caveats(cast(MeasureDocument, document))
-    elif document["kind"] in _NOTES:
-        found += _NOTES[document["kind"]](document)
+        lines = caveats(cast(MeasureDocument, document))
+    elif document["kind"] in _NOTE_BUILDERS:
+        lines += _NOTE_BUILDERS[document["kind"]](document)
     if document["host"]["load_average"][0] > document["host"]["cores"]:
-        found.append(f"the machine was busy before: load average {document['host']['load_average'][0]:.1f}")
-    return found
+        lines.append(f"the machine was busy before: load average {document['host']['load_average'][0]:.1f}")
+    return lines

@@ -48,7 +48,8 @@ async def open_connections(workload: Workload) -> AsyncIterator[list[Connection]
     """Open the workload's connections, spread across its endpoints."""
     async with AsyncExitStack() as stack:
         opened: list[Connection] = []
-        dial, race = _dial_of(workload), race_of(workload)
+        dial = _dial_of(workload)
+        race = race_of(workload)
         for endpoints in rotated_endpoints(workload):
             if workload.protocol == "session":
                 client = await stack.enter_async_context(

@@ -106,9 +106,9 @@ async def _probe_session(endpoint: str, channel: Link, request: RangeRequest) ->
             raise
         # The server has no session stream. A unary read distinguishes etcd from a port that serves no clients
         # at all.
-        other = await _probe_range(endpoint, channel, request)
-        if other.is_fatal:
-            return other
+        range_probe = await _probe_range(endpoint, channel, request)
+        if range_probe.is_fatal:
+            return range_probe
         text = f"{endpoint} does not speak the session protocol (is it etcd?); use --protocol etcd"
         return _Probe(text, is_fatal=True, is_etcd=True)
     for result in read_results_of(answers[0]):

@@ -38,7 +38,8 @@ def _generator(result: LoadResult[Any]) -> GeneratorFigures:
 
 
 def _samples(recording: Recording) -> Samples:
-    response, in_window = recording.latencies(), recording.completed_in_window
+    response = recording.latencies()
+    in_window = recording.completed_in_window
     figures: Samples = {
         "duration_s": round(recording.window_s, 6),
         "operations": len(recording),

@@ -76,16 +76,17 @@ class Objects:
                 self._locks.pop(number, None)
 
     async def _replace(self, link: Link, number: int, sent: float, timeout_s: float) -> None:
-        key, when = self.key(number), b"%020d" % int(sent * 1e9)
+        key = self.key(number)
+        timestamp = b"%020d" % int(sent * 1e9)
         condition = compare(key, "mod", "=", self._revisions[number])
-        change = txn_request([condition], [put_request(key, when + self._filler)], [range_request(key)])
-        reply: TxnResponse = await link.unary(KV["Txn"], change, timeout=timeout_s)
+        request = txn_request([condition], [put_request(key, timestamp + self._filler)], [range_request(key)])
+        reply: TxnResponse = await link.unary(KV["Txn"], request, timeout=timeout_s)
         if reply.succeeded:
             self._revisions[number] = reply.header.revision
             self.changes.append((reply.header.revision, sent))
             return
-        found = reply.responses[0].response_range.kvs
-        self._revisions[number] = found[0].mod_revision if found else 0
+        pairs = reply.responses[0].response_range.kvs
+        self._revisions[number] = pairs[0].mod_revision if pairs else 0
         if sent:  # `fill` only needs the object to exist
             raise Status(FAILED_PRECONDITION, "the object had changed, as after an update that timed out")
 
@@ -118,12 +119,11 @@ class Simulation:
         """Keep the simulation's connections open for the block."""
         dial = self._credentials.dialling()
         race = EndpointRace(self._endpoints, dial, head_start_s=HEAD_START_S)
-        live = [
-            endpoint for endpoint in self._endpoints if not await race.is_down(endpoint)
-        ] or self._endpoints
+        live = [endpoint for endpoint in self._endpoints if not await race.is_down(endpoint)]
+        endpoints = live or self._endpoints
         async with AsyncExitStack() as stack:
             for number in range(KUBERNETES_CONNECTIONS):
-                address = parse_endpoint(live[number % len(live)])
+                address = parse_endpoint(endpoints[number % len(endpoints)])
                 self._links.append(await stack.enter_async_context(dial(address)))
             yield
 
@@ -137,7 +137,7 @@ class Simulation:
             for objects, number in numbers:
                 if self.stop.is_set():
                     return
-                await objects.update(link, number, 0.0, self._timeout_s)
+                await objects.update(link, number, sent=0.0, timeout_s=self._timeout_s)
 
         async with trio.open_nursery() as nursery:
             for writer in range(KUBERNETES_WRITERS):
@@ -156,17 +156,17 @@ class Simulation:
             for _ in range(size.watchers):
                 await nursery.start(self._watch)
             async with trio.open_nursery() as load:
-                renewals = size.nodes / KUBERNETES_RENEWAL_S
-                load.start_soon(self._update, "renewals", self._leases, renewals)
-                load.start_soon(self._update, "changes", self._pods, size.changes)
-                load.start_soon(self._list, begin + size.seconds)
+                renewals_per_s = size.nodes / KUBERNETES_RENEWAL_S
+                load.start_soon(self._update_at_rate, "renewals", self._leases, renewals_per_s)
+                load.start_soon(self._update_at_rate, "changes", self._pods, size.changes)
+                load.start_soon(self._list_pods, begin + size.seconds)
             for name in ("renewals", "changes", "pages"):
                 self._recorders[name].close(trio.current_time(), begin + size.seconds)
             await trio.sleep(KUBERNETES_LAST_EVENTS_S)
             nursery.cancel_scope.cancel()
         self._recorders["events"].close(trio.current_time(), begin + size.seconds)
 
-    async def _update(self, name: str, objects: Objects, per_s: float) -> None:
+    async def _update_at_rate(self, name: str, objects: Objects, per_s: float) -> None:
         """Start `per_s` updates per second in an open loop, however long they take."""
         if not per_s or not len(objects):
             return
@@ -183,11 +183,12 @@ class Simulation:
 
     async def _update_one(self, name: str, objects: Objects, turn: int) -> None:
         link = self._links[turn % len(self._links)]
-        with self._recorded(name, WRITE) as sent:
+        with self._recording(name, WRITE) as sent:
             await objects.update(link, turn % len(objects), sent, self._timeout_s)
 
     async def _watch(self, *, task_status: trio.TaskStatus[None]) -> None:
-        events, revision = self._recorders["events"], 0
+        events = self._recorders["events"]
+        revision = 0
         async with self._credentials.client(self._endpoints, self._timeout_s) as client:
             async with client.watch(self._root + EVERYTHING, prefix=True) as watch:
                 task_status.started()
@@ -206,9 +207,10 @@ class Simulation:
                 self._recorders["events"].failed(EVENT, sent, sent, trio.current_time(), UNDELIVERED)
 
     @contextmanager
-    def _recorded(self, name: str, kind: int) -> Iterator[float]:
+    def _recording(self, name: str, kind: int) -> Iterator[float]:
         """Record the block as an operation, which fails if it raises Status. Yields the time of its start."""
-        recorder, sent = self._recorders[name], trio.current_time()
+        recorder = self._recorders[name]
+        sent = trio.current_time()
         try:
             yield sent
         except Status as status:
@@ -218,17 +220,22 @@ class Simulation:
         else:
             recorder.done(kind, sent, sent, trio.current_time())
 
-    async def _list(self, until: float) -> None:
+    async def _list_pods(self, until: float) -> None:
         """List the pods repeatedly, page by page."""
-        first, end = self._pods.key(0), self._pods.key(len(self._pods) - 1) + b"\0"
-        key, revision, turn = first, 0, 0
+        first = self._pods.key(0)
+        end = self._pods.key(len(self._pods) - 1) + b"\0"
+        key = first
+        revision = 0
+        turn = 0
         while len(self._pods) and trio.current_time() < until and not self.stop.is_set():
             request = range_request(key, end, limit=self._size.page, revision=revision)
-            key, revision = first, 0
-            with self._recorded("pages", READ):
+            key = first
+            revision = 0
+            with self._recording("pages", READ):
                 link = self._links[turn % len(self._links)]
                 page: RangeResponse = await link.unary(KV["Range"], request, timeout=self._timeout_s)
                 if page.more:
-                    key, revision = page.kvs[-1].key + b"\0", request.revision or page.header.revision
+                    key = page.kvs[-1].key + b"\0"
+                    revision = request.revision or page.header.revision
             turn += 1
             await trio.sleep(KUBERNETES_PAGE_PAUSE_S)

@@ -33,7 +33,7 @@ class Generator:
 
     def __init__(self, workload: Workload, connections: Sequence[Connection], start: float) -> None:
         self._workload = workload
-        self._start = start
+        self._start_time = start
         self.begin = start + workload.warmup_s
         self.end = self.begin + workload.seconds if workload.seconds is not None else float("inf")
         self.recorder = Recorder(self.begin, open_loop=workload.rate is not None)
@@ -41,7 +41,7 @@ class Generator:
         self._prefix = workload.key_prefix
         self._writes_left = math.inf if workload.writes_max is None else workload.writes_max
         source = random.Random(workload.seed)
-        self._source = source
+        self._random = source
         self._next_key = chooser(
             workload.distribution,
             workload.key_space,
@@ -51,56 +51,57 @@ class Generator:
         )
         self._value = source.randbytes(workload.value_size)
         self._reads_share = workload.reads_share
-        self._measured = 0
+        self._measured_count = 0
         """The number of operations that have ended since the window opened."""
-        self._limit = min(workload.total or OPERATIONS_MAX, OPERATIONS_MAX)
-        self._slot = 0
+        self._operations_max = min(workload.total or OPERATIONS_MAX, OPERATIONS_MAX)
+        self._next_slot = 0
         self._in_flight = 0
         self._batches: dict[tuple[Connection, int], list[_Client]] = {}
         """Clients whose next operations are waiting to be started as a batch, by connection and kind."""
         self._batch_window = trio.lowlevel.ParkingLot()
         self._clients = [
-            _Client(connections[number % len(connections)], self._ended) for number in range(workload.clients)
+            _Client(connections[number % len(connections)], self._on_ended)
+            for number in range(workload.clients)
         ]
-        self._free: deque[_Client] = deque()
-        self._freed = trio.lowlevel.ParkingLot()
+        self._free_clients: deque[_Client] = deque()
+        self._client_freed = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery | None = None
 
     async def run(self, stop: trio.Event) -> None:
         """Run until the window is over and all operations have finished, or until `stop` is set. Then
         complete the recording."""
-        await trio.sleep_until(self._start)
+        await trio.sleep_until(self._start_time)
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._stop_when, stop, self._nursery.cancel_scope)
             self._nursery.start_soon(self._run_batcher)
             if self._workload.total is not None:
                 await self._warm_up()
             if not self.space_limit_reached:
-                await self._load()
+                await self._send_load()
             self._nursery.cancel_scope.cancel()
         self._nursery = None
-        self._close()
+        self._complete_recording()
 
     async def _warm_up(self) -> None:
-        planned = self.end = self.begin
+        planned_begin = self.end = self.begin
         self.begin = self.recorder.begin = math.inf
-        await self._load()
+        await self._send_load()
         if not self.space_limit_reached:
-            self._start = self.begin = self.recorder.begin = max(planned, trio.current_time())
-            self._slot, self.end = 0, math.inf
-            self.recorder.recording.opened_s = self.begin - planned
+            self._start_time = self.begin = self.recorder.begin = max(planned_begin, trio.current_time())
+            self._next_slot, self.end = 0, math.inf
+            self.recorder.recording.opened_s = self.begin - planned_begin
 
-    async def _load(self) -> None:
+    async def _send_load(self) -> None:
         """Send operations until the end or the limit, and wait for their answers."""
-        self._free.clear()
+        self._free_clients.clear()
         if self._workload.rate is None:
             for client in self._clients:
                 self._start_next(client, trio.current_time())
         else:
-            self._free += self._clients
+            self._free_clients += self._clients
             await self._keep_rate()
-        while len(self._free) < self._workload.clients:
-            await self._freed.park()
+        while len(self._free_clients) < self._workload.clients:
+            await self._client_freed.park()
 
     @staticmethod
     async def _stop_when(stop: trio.Event, scope: trio.CancelScope) -> None:
@@ -110,12 +111,13 @@ class Generator:
     def _start_next(self, client: _Client, now: float) -> None:
         """Start the client's next operation, in an open loop only if one is waiting for a client. Otherwise
         mark the client as free."""
-        due = None if self._workload.rate is None else self._due(self._slot)
-        if now < self.end and self._may_send() and (due is None or (due < now and not self._free)):
-            self._operate(client, due)
+        due = None if self._workload.rate is None else self._due_time(self._next_slot)
+        is_client_needed = due is None or (due < now and not self._free_clients)
+        if now < self.end and self._may_send() and is_client_needed:
+            self._begin_operation(client, due)
         else:
-            self._free.append(client)
-            self._freed.unpark()
+            self._free_clients.append(client)
+            self._client_freed.unpark()
 
     async def _start_next_later(self, client: _Client) -> None:
         await trio.sleep(ERROR_PAUSE_S)
@@ -124,23 +126,26 @@ class Generator:
     async def _keep_rate(self) -> None:
         """Dispatch a free client whenever an operation falls due. Clients that are running late continue on
         their own."""
-        while self._measured < self._limit and (due := self._due(self._slot)) < self.end:
+        while (
+            self._measured_count < self._operations_max
+            and (due := self._due_time(self._next_slot)) < self.end
+        ):
             if self.space_limit_reached:  # even the puts that are overdue stay unsent
                 return
             if due > trio.current_time():
                 await trio.sleep_until(due)
-            elif self._free and self._may_send():
+            elif self._free_clients and self._may_send():
                 # Take the clients in turn, so that all connections carry their share.
-                self._operate(self._free.popleft(), None)
+                self._begin_operation(self._free_clients.popleft(), waiting_since=None)
             else:
-                await self._freed.park()
+                await self._client_freed.park()
                 if trio.current_time() >= self.end:
                     return
 
-    def _due(self, slot: int) -> float:
+    def _due_time(self, slot: int) -> float:
         workload = self._workload
         assert workload.rate is not None
-        return self._start + (slot * workload.workers + workload.worker) / workload.rate
+        return self._start_time + (slot * workload.workers + workload.worker) / workload.rate
 
     def _count_write(self) -> None:
         """Count a put against the space limit, and close the window if it is the last put that fits."""
@@ -150,15 +155,17 @@ class Generator:
             self.end = min(self.end, trio.current_time())
 
     def _may_send(self) -> bool:
-        return self._measured + self._in_flight < self._limit
+        return self._measured_count + self._in_flight < self._operations_max
 
-    def _operate(self, client: _Client, waiting_since: float | None) -> None:
-        reads = self._reads_share and (self._reads_share == 1.0 or self._source.random() < self._reads_share)
-        client.key, client.kind = key_at(self._next_key(), self._prefix), READ if reads else WRITE
+    def _begin_operation(self, client: _Client, waiting_since: float | None) -> None:
+        is_read = self._reads_share and (
+            self._reads_share == 1.0 or self._random.random() < self._reads_share
+        )
+        client.key, client.kind = key_at(self._next_key(), self._prefix), READ if is_read else WRITE
         client.waiting_since, client.sent = waiting_since, None
-        if not reads:
+        if not is_read:
             self._count_write()
-        self._slot += 1
+        self._next_slot += 1
         self._in_flight += 1
         if client.has_task and not client.connection.can_begin:
             client.is_awaited = True
@@ -190,16 +197,16 @@ class Generator:
                 client.sent = now
             operations = [(client.key, client.ended) for client in clients]
             if kind == READ:
-                started = connection.begin_gets(operations)
+                started_count = connection.begin_gets(operations)
             else:
-                started = connection.begin_puts(self._value, operations)
-            for client in clients[started:]:
+                started_count = connection.begin_puts(self._value, operations)
+            for client in clients[started_count:]:
                 client.is_awaited = True
                 if not client.has_task:
                     assert self._nursery is not None, "the run is over"
-                    self._nursery.start_soon(self._await, client)
+                    self._nursery.start_soon(self._run_on_task, client)
 
-    async def _await(self, client: _Client) -> None:
+    async def _run_on_task(self, client: _Client) -> None:
         """Run the client's operation on a task, and any that follow it immediately."""
         client.has_task = True
         while client.is_awaited:
@@ -213,10 +220,10 @@ class Generator:
                     await client.connection.put(client.key, self._value)
             except OperationFailed as failure:
                 answer = failure
-            self._ended(client, answer)
+            self._on_ended(client, answer)
         client.has_task = False
 
-    def _ended(self, client: _Client, answer: bytes | Exception) -> None:
+    def _on_ended(self, client: _Client, answer: bytes | Exception) -> None:
         """Record a result, and start the client's next operation."""
         if self._nursery is None:
             return
@@ -226,7 +233,7 @@ class Generator:
         assert sent is not None
         due = sent if client.waiting_since is None else client.waiting_since
         is_measured = now >= self.begin
-        self._measured += is_measured
+        self._measured_count += is_measured
         if not isinstance(answer, bytes):
             self.recorder.failed(client.kind, due, sent, now, str(answer))
         else:
@@ -240,10 +247,13 @@ class Generator:
         else:
             self._nursery.start_soon(self._start_next_later, client)
 
-    def _close(self) -> None:
+    def _complete_recording(self) -> None:
         """Complete the recording with the operations that were cut off, or were due and never sent."""
-        now, recorder = trio.current_time(), self.recorder
-        self.operations_limit_reached = self._workload.total is None and self._measured >= self._limit
+        now = trio.current_time()
+        recorder = self.recorder
+        self.operations_limit_reached = (
+            self._workload.total is None and self._measured_count >= self._operations_max
+        )
         recorder.recording.in_flight = self._in_flight
         for client in self._clients:
             if client.sent is not None:
@@ -252,21 +262,22 @@ class Generator:
         if self._workload.rate is not None:
             self._record_unsent(self._workload.workers / self._workload.rate, now)
         recorder.close(now, self.end)
-        if self._measured == self._workload.total:
+        if self._measured_count == self._workload.total:
             # The window includes the last answer and, at a fixed rate, the last operation's whole interval.
             rate = self._workload.rate
-            end = max(now + _INSTANT_S, self._due(self._slot - 1) + 1 / rate if rate else now)
+            end = max(now + _INSTANT_S, self._due_time(self._next_slot - 1) + 1 / rate if rate else now)
             recorder.recording.window_s = end - self.begin
 
     def _record_unsent(self, interval_s: float, now: float) -> None:
-        unsent = math.ceil(round((min(now, self.end) - self._due(self._slot)) / interval_s, 6))
+        unsent = math.ceil(round((min(now, self.end) - self._due_time(self._next_slot)) / interval_s, 6))
         if self._workload.total is not None:
-            unsent = min(unsent, self._limit - self._measured - self._in_flight)
+            unsent = min(unsent, self._operations_max - self._measured_count - self._in_flight)
         if unsent <= 0 or now < self.begin:
             return
         self.recorder.recording.unsent = unsent
-        reads, last_due = round(unsent * self._reads_share), self._due(self._slot + unsent - 1)
-        for kind, count in ((READ, reads), (WRITE, unsent - reads)):
+        unsent_reads = round(unsent * self._reads_share)
+        last_due = self._due_time(self._next_slot + unsent - 1)
+        for kind, count in ((READ, unsent_reads), (WRITE, unsent - unsent_reads)):
             self.recorder.backlog(kind, count, last_due, interval_s * unsent / max(count, 1), now)
 
 

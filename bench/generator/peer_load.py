@@ -47,7 +47,7 @@ class PeerLoad:
 
     def _flags_in_help(self) -> list[str]:
         try:
-            done = subprocess.run(
+            result = subprocess.run(
                 [*self._argv, "-help"],
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
@@ -57,7 +57,7 @@ class PeerLoad:
             )
         except OSError, subprocess.TimeoutExpired:
             return []
-        return re.findall(r"^\s*(-\w+)", done.stdout + done.stderr, re.M)
+        return re.findall(r"^\s*(-\w+)", result.stdout + result.stderr, re.M)
 
     def add_flags(self, flags: Sequence[str]) -> None:
         """Pass these flags in all further runs."""
@@ -79,15 +79,15 @@ class PeerLoad:
         argv = [*self._argv, *arguments]
         with trio.move_on_after(seconds + PEER_LOAD_GRACE_S):
             try:
-                done = await trio.run_process(
+                result = await trio.run_process(
                     argv, capture_stdout=True, capture_stderr=True, check=False, stdin=subprocess.DEVNULL
                 )
             except OSError as error:
                 raise LoadFailed(f"cannot start {argv[0]}: {error}") from None
-            if done.returncode != 0:
-                lines = done.stderr.decode(errors="replace").strip().splitlines()
-                raise LoadFailed(f"`{shlex.join(argv)}` failed: {lines[-1] if lines else done.returncode}")
-            return done.stdout.decode(errors="replace")
+            if result.returncode != 0:
+                lines = result.stderr.decode(errors="replace").strip().splitlines()
+                raise LoadFailed(f"`{shlex.join(argv)}` failed: {lines[-1] if lines else result.returncode}")
+            return result.stdout.decode(errors="replace")
         raise LoadFailed(f"`{shlex.join(argv)}` did not finish")
 
 
@@ -116,12 +116,12 @@ def parse_etcdload(output: str) -> PeerFigures:
         document: dict[str, Any] = json.loads(output.strip().splitlines()[-1])
         latency: Latencies = {name: document.get(f"{name}_ms") for name in COMMON_PERCENTILES}
         return PeerFigures(
-            int(document["ops"]),
-            float(document["ops_per_s"]),
-            latency,
-            dict(document.get("errors", {})),
-            int(document.get("unsent", 0)),
-            int(document.get("keys_not_found", 0)),
+            operations=int(document["ops"]),
+            ops_per_s=float(document["ops_per_s"]),
+            latency_ms=latency,
+            errors=dict(document.get("errors", {})),
+            unsent=int(document.get("unsent", 0)),
+            keys_not_found=int(document.get("keys_not_found", 0)),
         )
     except (ValueError, KeyError, IndexError, TypeError, AttributeError) as error:
         raise LoadFailed(

@@ -55,6 +55,7 @@ class _Worker:
     process: trio.Process
     ready: bool = False
     done: dict[str, Any] | None = None
+    """Its final message, with the samples; None until that has arrived."""
     intervals: deque[Interval] = field(default_factory=deque)
     """Its progress reports that are waiting for those of the other processes."""
     _lines: LineReader = field(init=False)
@@ -93,7 +94,9 @@ async def generate[T](
     early, keeping what was measured. Raises LoadFailed.
     """
     stop = trio.Event() if stop is None else stop
-    async with _started([workload.share(number, processes) for number in range(processes)]) as workers:
+    async with _running_workers(
+        [workload.share(number, processes) for number in range(processes)]
+    ) as workers:
         start = time.monotonic() + START_DELAY_S
         begin = trio.current_time() + START_DELAY_S + workload.warmup_s
         end = begin + workload.seconds if workload.seconds is not None else float("inf")
@@ -107,16 +110,18 @@ async def generate[T](
                 async with trio.open_nursery() as readers:
                     pass_on = partial(_pass_on_intervals, workers, start, on_interval)
                     for worker in workers:
-                        readers.start_soon(_read, worker, pass_on)
+                        readers.start_soon(_read_reports, worker, pass_on)
                 sampler.finish()
                 nursery.cancel_scope.cancel()
         if any(worker.done is None for worker in workers):
             raise LoadFailed("a generator process did not return its samples in time")
-    return _merged(workers, sampler, stop.is_set())
+    return _merge_results(workers, sampler, stop.is_set())
 
 
-def _merged[T](workers: list[_Worker], sampler: _Sampler[T], interrupted: bool) -> LoadResult[T]:
-    recordings, shares, wait_shares = [], [], []
+def _merge_results[T](workers: list[_Worker], sampler: _Sampler[T], interrupted: bool) -> LoadResult[T]:
+    recordings = []
+    shares = []
+    wait_shares = []
     limit_reached = is_short_of_space = False
     for worker in workers:
         assert worker.done is not None
@@ -126,33 +131,43 @@ def _merged[T](workers: list[_Worker], sampler: _Sampler[T], interrupted: bool) 
         limit_reached |= worker.done["operations_limit_reached"]
         is_short_of_space |= worker.done["space_limit_reached"]
         worker.done = {}
-    whole, samples = merged(recordings), (sampler.before, sampler.after)
-    return LoadResult(whole, shares, wait_shares, *samples, interrupted, limit_reached, is_short_of_space)
+    return LoadResult(
+        merged(recordings),
+        cpu_shares=shares,
+        wait_shares=wait_shares,
+        before=sampler.before,
+        after=sampler.after,
+        interrupted=interrupted,
+        operations_limit_reached=limit_reached,
+        space_limit_reached=is_short_of_space,
+    )
 
 
 class _Sampler[T]:
     """Calls `sample` at the start and at the end of the measured window."""
 
     def __init__(self, sample: Callable[[], T], begin: float, end: float) -> None:
-        self._sample, self._begin, self._end = sample, begin, end
+        self._sample = sample
+        self._begin = begin
+        self._end = end
         self.before = self.after = sample()
-        self._over = False
+        self._has_window_ended = False
 
     async def run(self) -> None:
         await trio.sleep_until(self._begin)
         self.before = self.after = self._sample()
         await trio.sleep_until(self._end)
-        self._over = True
+        self._has_window_ended = True
         self.after = self._sample()
 
     def finish(self) -> None:
         """Take the final sample now if the processes finished before the window ended."""
-        if not self._over:
+        if not self._has_window_ended:
             self.after = self._sample()
 
 
 @asynccontextmanager
-async def _started(shares: list[Workload]) -> AsyncIterator[list[_Worker]]:
+async def _running_workers(shares: list[Workload]) -> AsyncIterator[list[_Worker]]:
     """Spawn the processes, and yield them once they are connected and ready to start. Any still running
     afterwards are killed. Raises LoadFailed."""
     workers: list[_Worker] = []
@@ -184,7 +199,7 @@ async def _started(shares: list[Workload]) -> AsyncIterator[list[_Worker]]:
                     await pipe.aclose()
 
 
-async def _read(worker: _Worker, on_report: Callable[[], None]) -> None:
+async def _read_reports(worker: _Worker, on_report: Callable[[], None]) -> None:
     while worker.done is None:
         message = await worker.next()
         if "done" in message:

@@ -13,6 +13,7 @@ all clients were waiting, so a stall counts against every operation that it dela
 """
 
 import base64
+import math
 from array import array
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping
@@ -27,7 +28,7 @@ from bench.statistics import Distribution, milliseconds, percentile
 READ, WRITE, EVENT = 0, 1, 2
 KIND_NAMES = {READ: "get", WRITE: "put", EVENT: "event"}
 
-_NS = 1_000_000_000
+_NS_PER_S = 1_000_000_000
 
 
 @dataclass(slots=True)
@@ -85,7 +86,7 @@ class Recording:
         return Distribution(samples, (waits for other_kind, waits in self.backlogs if other_kind == kind))
 
     def _answers_in_window(self) -> list[int]:
-        end = int(self.window_s * _NS)
+        end = int(self.window_s * _NS_PER_S)
         return [ns for ns in compress(self.ended, self.is_answered) if ns < end]
 
     @property
@@ -94,18 +95,18 @@ class Recording:
 
     def longest_gap_s(self) -> float:
         """Return the longest time in the window without an answer, including at its start and end."""
-        moments = [0, *sorted(self._answers_in_window()), int(self.window_s * _NS)]
-        return max(later - earlier for earlier, later in pairwise(moments)) / _NS
+        moments = [0, *sorted(self._answers_in_window()), int(self.window_s * _NS_PER_S)]
+        return max(later - earlier for earlier, later in pairwise(moments)) / _NS_PER_S
 
     def series(self) -> list[Second]:
         """Return a time series: for each second, the answers, the failures, and the response times of the
         operations whose wait ended in it. The last second also has those that ended after the window."""
-        seconds: list[list[int]] = [[] for _ in range(max(1, int(-(-self.window_s // 1))))]
+        seconds: list[list[int]] = [[] for _ in range(max(1, math.ceil(self.window_s)))]
         last = len(seconds) - 1
         for ended, response in zip(self.ended, self.response, strict=True):
-            seconds[min(ended // _NS, last)].append(response)
-        answers = Counter(ns // _NS for ns in self._answers_in_window())
-        failures = Counter(min(ns // _NS, last) for ns in self.failed)
+            seconds[min(ended // _NS_PER_S, last)].append(response)
+        answers = Counter(ns // _NS_PER_S for ns in self._answers_in_window())
+        failures = Counter(min(ns // _NS_PER_S, last) for ns in self.failed)
         points = []
         for second, samples in enumerate(seconds):
             ordered = Distribution(samples, (waits for _, waits in self.backlogs) if second == last else ())
@@ -128,7 +129,7 @@ class Recording:
         self.service += other.service
         self.queued += other.queued
         later_s = other.opened_s - self.opened_s
-        later_ns = int(later_s * _NS)
+        later_ns = int(later_s * _NS_PER_S)
         self.ended.extend(ns + later_ns for ns in other.ended)
         self.failed.extend(ns + later_ns for ns in other.failed)
         for text, count in other.errors.items():
@@ -210,16 +211,16 @@ class Recorder:
     def __init__(self, begin: float, *, open_loop: bool) -> None:
         self.begin = begin
         self.recording = Recording()
-        self._open_loop = open_loop
-        self._recent: list[int] = []
+        self._is_open_loop = open_loop
+        self._recent_service_ns: list[int] = []
         self._recent_errors = 0
         self._awaiting_retry: defaultdict[int, deque[_Failure]] = defaultdict(deque)
         """By kind, the failed operations that are still counting."""
 
     def done(self, kind: int, due: float, sent: float, ended: float) -> None:
         """Record an answer."""
-        self._recent.append(int((ended - sent) * 1e9))
-        self._sample(kind, due, sent, ended, True)
+        self._recent_service_ns.append(int((ended - sent) * 1e9))
+        self._add_sample(kind, due, sent, ended, is_answered=True)
         failures = self._awaiting_retry[kind]
         while failures and failures[0].ended <= sent:
             failure = failures.popleft()
@@ -242,13 +243,13 @@ class Recorder:
 
     def unanswered(self, kind: int, due: float, sent: float, until: float) -> None:
         """Record an operation that still had no answer at `until`."""
-        self._sample(kind, due, sent, until, False)
+        self._add_sample(kind, due, sent, until, is_answered=False)
 
     def backlog(self, kind: int, count: int, last_due: float, interval_s: float, until: float) -> None:
         """Record `count` operations that fell due at regular intervals, and had no answer at `until`."""
         if count > 0 and until >= self.begin:
-            shortest, step = max(0, int((until - last_due) * 1e9)), max(1, round(interval_s * 1e9))
-            self.recording.backlogs.append((kind, range(shortest, shortest + count * step, step)))
+            shortest_ns, step_ns = max(0, int((until - last_due) * 1e9)), max(1, round(interval_s * 1e9))
+            self.recording.backlogs.append((kind, range(shortest_ns, shortest_ns + count * step_ns, step_ns)))
 
     def close(self, now: float, end: float) -> None:
         """Complete the recording of a run that ends `now`, and whose window was to close at `end`."""
@@ -258,7 +259,7 @@ class Recorder:
         self._awaiting_retry.clear()
         self.recording.window_s = max(0.0, min(now, end) - self.begin)
 
-    def _sample(self, kind: int, due: float, sent: float, ended: float, is_answered: bool) -> None:
+    def _add_sample(self, kind: int, due: float, sent: float, ended: float, is_answered: bool) -> None:
         if ended < self.begin:
             self.recording.warmup += is_answered
             return
@@ -267,19 +268,19 @@ class Recorder:
         recording.is_answered.append(is_answered)
         recording.ended.append(int((ended - self.begin) * 1e9))
         recording.service.append(int((ended - sent) * 1e9))
-        if self._open_loop:
+        if self._is_open_loop:
             recording.queued.append(int((sent - due) * 1e9))
 
     def take_interval(self) -> Interval:
-        recent, self._recent = sorted(self._recent), []
+        recent, self._recent_service_ns = sorted(self._recent_service_ns), []
         errors, self._recent_errors = self._recent_errors, 0
         return Interval(len(recent), errors, milliseconds(percentile(recent, 0.99)) if recent else None)
 
 
 def count_error(errors: Counter[str], text: str, count: int) -> None:
     """Count a failure under its text, or under OTHER_ERRORS if there are too many distinct texts."""
-    known = text in errors or len(errors) < ERROR_TEXTS_MAX
-    errors[text if known else OTHER_ERRORS] += count
+    has_own_entry = text in errors or len(errors) < ERROR_TEXTS_MAX
+    errors[text if has_own_entry else OTHER_ERRORS] += count
 
 
 def merged(recordings: Iterable[Recording]) -> Recording:

@@ -58,16 +58,16 @@ class Watchers:
         self._interval_s = 1 / workload.rate
         self._watches = watches
         self._writer = writer
-        self._sent = self._acknowledged = 0
-        self._monotonic_ahead = time.monotonic() - trio.current_time()
-        self._start = self.begin = self.end = 0.0
+        self._sent_count = self._acknowledged_count = 0
+        self._monotonic_offset_s = time.monotonic() - trio.current_time()
+        self._start_time = self.begin = self.end = 0.0
         self.recorder = Recorder(0.0, open_loop=True)
         self.operations_limit_reached = self.space_limit_reached = False
 
     def starting_at(self, start: float) -> Self:
         """Set when the first write is due, on Trio's clock, and return self."""
         workload = self._workload
-        self._start, self.begin = start, start + workload.warmup_s
+        self._start_time, self.begin = start, start + workload.warmup_s
         assert workload.seconds is not None
         self.end = self.begin + workload.seconds
         self.recorder = Recorder(self.begin, open_loop=True)
@@ -86,14 +86,17 @@ class Watchers:
                     parts.start_soon(self._write_all, self._writer)
             nursery.cancel_scope.cancel()
         now = trio.current_time()
-        due = self._due_before(min(now, self.end))
+        due_count = self._count_due_before(min(now, self.end))
         for progress in watchers:
             for number, until in progress.skipped.items():
-                self.recorder.unanswered(EVENT, self._due(number), self._due(number), until)
-            self.recorder.backlog(EVENT, due - progress.expected, self._due(due - 1), self._interval_s, now)
-            self.recorder.error(now, UNFINISHED, not (progress.is_finished or stop.is_set()))
+                self.recorder.unanswered(EVENT, self._due_time(number), self._due_time(number), until)
+            self.recorder.backlog(
+                EVENT, due_count - progress.expected, self._due_time(due_count - 1), self._interval_s, now
+            )
+            if not (progress.is_finished or stop.is_set()):
+                self.recorder.error(now, UNFINISHED)
         if self._writer is not None and not stop.is_set():
-            self.recorder.recording.unsent = due - self._sent
+            self.recorder.recording.unsent = due_count - self._sent_count
         self.recorder.close(now, self.end)
 
     @staticmethod
@@ -101,12 +104,12 @@ class Watchers:
         await stop.wait()
         scope.cancel()
 
-    def _due(self, number: int) -> float:
-        return self._start + number * self._interval_s
+    def _due_time(self, number: int) -> float:
+        return self._start_time + number * self._interval_s
 
-    def _due_before(self, moment: float) -> int:
+    def _count_due_before(self, moment: float) -> int:
         """Return the number of writes that are due before `moment`."""
-        return math.ceil(round((moment - self._start) / self._interval_s, 6))
+        return math.ceil(round((moment - self._start_time) / self._interval_s, 6))
 
     async def _listen(self, watch: Watch, progress: _Progress) -> None:
         try:
@@ -131,16 +134,15 @@ class Watchers:
                 self.recorder.done(EVENT, self._trio_time(due_ns), self._trio_time(sent_ns), now)
         except KeyValueError as error:
             self.recorder.error(trio.current_time(), f"a watch ended: {error}")
-            await trio.sleep_until(
-                self.end
-            )  # the events that this watcher misses count as waiting until the end
+            # The events that this watcher misses count as waiting until the end.
+            await trio.sleep_until(self.end)
         progress.is_finished = True
 
     def _trio_time(self, monotonic_ns: int) -> float:
-        return monotonic_ns / 1e9 - self._monotonic_ahead
+        return monotonic_ns / 1e9 - self._monotonic_offset_s
 
     def _monotonic_ns(self, moment: float) -> int:
-        return int((moment + self._monotonic_ahead) * 1e9)
+        return int((moment + self._monotonic_offset_s) * 1e9)
 
     async def _write_all(self, writer: Writer) -> None:
         """Send each put when it is due, and END when all have finished."""
@@ -148,26 +150,26 @@ class Watchers:
 
         async def write(number: int, had_to_wait: bool) -> None:
             sent = trio.current_time()
-            due = self._due(number) if had_to_wait else sent
+            due = self._due_time(number) if had_to_wait else sent
             if await self._put(writer, number, self._monotonic_ns(due), self._monotonic_ns(sent)):
-                self._acknowledged += 1
+                self._acknowledged_count += 1
             slots.release()
 
         async with trio.open_nursery() as nursery:
-            free_since = self._start
-            for number in range(self._due_before(self.end)):
-                await trio.sleep_until(self._due(number))
+            free_since = self._start_time
+            for number in range(self._count_due_before(self.end)):
+                await trio.sleep_until(self._due_time(number))
                 is_full = not slots.value
                 await slots.acquire()
                 if is_full:
                     free_since = trio.current_time()
                 if free_since >= self.end or trio.current_time() >= self.end + self._workload.timeout_s / 2:
                     break
-                self._sent += 1
-                nursery.start_soon(write, number, free_since > self._due(number))
+                self._sent_count += 1
+                nursery.start_soon(write, number, free_since > self._due_time(number))
         await trio.sleep_until(self.end)
         # Retry END until it is acknowledged. Watchers stop at the first one, so duplicates are harmless.
-        while not await self._put(writer, END, self._acknowledged, 0):  # noqa: ASYNC110
+        while not await self._put(writer, END, self._acknowledged_count, 0):  # noqa: ASYNC110
             await trio.sleep(self._interval_s)
 
     async def _put(self, writer: Writer, number: int, due_ns: int, sent_ns: int) -> bool:

@@ -41,14 +41,14 @@ def main() -> None:
 async def _work() -> None:
     commands = LineReader(trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())))
     workload = Workload.from_json(await commands.next())
-    async with _prepared(workload) as make:
+    async with _connect(workload) as make_generator:
         _send({"ready": True})
         start_monotonic = (await commands.next())["start_at"]
         # Everything allocated so far lives as long as the process, so exempt it from garbage collection.
         gc.collect()
         gc.freeze()
         start = trio.current_time() + start_monotonic - time.monotonic()
-        generator = make(start)
+        generator = make_generator(start)
         stop = trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_handle_commands, commands, stop)
@@ -79,7 +79,7 @@ class _Source(Protocol):
 
 
 @asynccontextmanager
-async def _prepared(workload: Workload) -> AsyncIterator[Callable[[float], _Source]]:
+async def _connect(workload: Workload) -> AsyncIterator[Callable[[float], _Source]]:
     """Connect, and yield a function that creates the load source for a given start time."""
     if workload.operation == "watch":
         async with open_watchers(workload) as watchers:
@@ -111,18 +111,18 @@ class _CpuMeter:
     threads waited for a core."""
 
     def __init__(self) -> None:
-        self._take()
+        self._record_baseline()
 
     async def start_at(self, begin: float) -> None:
         await trio.sleep_until(begin)
-        self._take()
+        self._record_baseline()
 
-    def _take(self) -> None:
-        self._cpu_s, self._at = time.process_time(), time.monotonic()
+    def _record_baseline(self) -> None:
+        self._cpu_s, self._baseline_at = time.process_time(), time.monotonic()
         self._waited_s = waited_s_by_thread()
 
     def share(self) -> float:
-        return (time.process_time() - self._cpu_s) / self._passed_s()
+        return (time.process_time() - self._cpu_s) / self._elapsed_s()
 
     def wait_share(self) -> float:
         """Return the fraction of time spent waiting for a core, for the thread that waited longest."""
@@ -130,10 +130,10 @@ class _CpuMeter:
         longest = max(
             (waited_s - self._waited_s.get(thread, 0.0) for thread, waited_s in waited.items()), default=0.0
         )
-        return longest / self._passed_s()
+        return longest / self._elapsed_s()
 
-    def _passed_s(self) -> float:
-        return max(time.monotonic() - self._at, 1e-9)
+    def _elapsed_s(self) -> float:
+        return max(time.monotonic() - self._baseline_at, 1e-9)
 
 
 def waited_s_by_thread() -> dict[str, float]:

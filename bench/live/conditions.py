@@ -27,7 +27,8 @@ class Reading(NamedTuple):
 async def take_reading(workload: Workload) -> Reading:
     async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
         found = await fetch_cluster_status(client, waits_for_down_servers=False)
-    own, times = await trio.to_thread.run_sync(own_resources), os.times()
+    own = await trio.to_thread.run_sync(own_resources)
+    times = os.times()
     own.process_cpu_s += times.children_user + times.children_system
     return Reading(found, resources_in(found) | {GENERATOR: own})
 

@@ -30,24 +30,24 @@ class Loads:
         assert workload.seconds is not None
         self._workload, self._document = workload, document
         self._step_s = workload.seconds
-        self._light_s = self._stretched(config.MEASURE_LIGHT_S)
-        self._long_s = self._stretched(config.MEASURE_LONG_S)
-        self._scheduled_s = self._stretched(config.MEASURE_SCHEDULED_S)
+        self._light_s = self._scaled_length_s(config.MEASURE_LIGHT_S)
+        self._long_s = self._scaled_length_s(config.MEASURE_LONG_S)
+        self._scheduled_s = self._scaled_length_s(config.MEASURE_SCHEDULED_S)
         cores = len(os.sched_getaffinity(0))
         if document["flags"]["local"]:
             cores = max(1, cores // 2)  # the servers need the others
-        self._processes = min(cores, config.MEASURE_PROCESSES_MAX)
+        self._processes_max = min(cores, config.MEASURE_PROCESSES_MAX)
         self._progress = StepProgress(0.0)
         rate = document["flags"]["min_rate"]
         self._min_rate_load = self._on_schedule(workload, rate, self._scheduled_s) if rate else None
-        reserved = _writes_of(self._min_rate_load) if self._min_rate_load else 0
+        reserved_writes = _writes_of(self._min_rate_load) if self._min_rate_load else 0
         remedy = "lower --value-size or --min-rate" if rate else "lower --value-size"
-        check_space(2 * workload.key_space + reserved, writes_max, remedy)
-        free = writes_max - workload.key_space - reserved
-        self._writes_per_step = int(free * config.MEASURE_STEP_SPACE_SHARE)
-        self._writes_left = free - self._writes_per_step  # one step's share is kept for the failovers
+        check_space(2 * workload.key_space + reserved_writes, writes_max, remedy)
+        free_writes = writes_max - workload.key_space - reserved_writes
+        self._writes_per_step = int(free_writes * config.MEASURE_STEP_SPACE_SHARE)
+        self._writes_left = free_writes - self._writes_per_step  # one step's share is kept for the failovers
 
-    def _stretched(self, full_s: float) -> float:
+    def _scaled_length_s(self, full_s: float) -> float:
         """Return the length of a longer run: `full_s`, scaled down if --seconds is below its default."""
         return max(self._step_s, full_s * min(1.0, self._step_s / config.MEASURE_STEP_S))
 
@@ -56,32 +56,33 @@ class Loads:
 
     async def run(self) -> None:
         """Add each result to the document as soon as it is known. Raises NoServer or LoadFailed."""
-        lengths = [self._light_s, *[self._step_s] * len(config.MEASURE_CLIENTS), self._long_s]
-        lengths = [*lengths, self._scheduled_s] * len(_OPERATIONS)
-        lengths += [self._scheduled_s] if self._min_rate_load else []
+        steps_s = [self._step_s] * len(config.MEASURE_CLIENTS)
+        lengths = [self._light_s, *steps_s, self._long_s, self._scheduled_s] * len(_OPERATIONS)
+        if self._min_rate_load:
+            lengths.append(self._scheduled_s)
         await fill(self._workload)
         try:
             self._progress.expect(sum(map(self._estimate_s, lengths)))
             workloads = [replace(self._workload, operation=operation) for operation in _OPERATIONS]
-            light_loads = [await self._light_load(workload) for workload in workloads]
+            light_loads = [await self._run_light_load(workload) for workload in workloads]
             for workload, light in zip(workloads, light_loads, strict=True):
-                await self._throughput(workload, light)
+                await self._measure_throughput(workload, light)
             if load := self._min_rate_load:
-                result = await self._generate(load, self._processes, " (--min-rate)")
+                result = await self._generate(load, self._processes_max, " (--min-rate)")
                 self._document["min_rate"] = {**_figures(load, result), "kept_up": _has_kept_up(load, result)}
         finally:
             self._progress.close()
 
-    async def _light_load(self, workload: Workload) -> Step:
+    async def _run_light_load(self, workload: Workload) -> Step:
         load = self._on_schedule(workload, config.MEASURE_LIGHT_RATE, self._light_s)
         light = await self._measure(replace(load, writes_max=self._writes_per_step), 1)
         self._document["runs"].append(light)
         return light
 
-    async def _throughput(self, workload: Workload, light: Step) -> None:
+    async def _measure_throughput(self, workload: Workload, light: Step) -> None:
         bound_ms = self._document["flags"]["p99_ms"]
         assert bound_ms is not None
-        clients = clients_within(bound_ms, await self._steps(workload, light))
+        clients = clients_within(bound_ms, await self._run_short_steps(workload, light))
         # The run at half the rate is no longer than this one, so a third of the space suffices for it.
         load = _closed_loop(
             replace(workload, seconds=self._long_s), clients, self._writes_left * 2 // 3, light
@@ -90,10 +91,10 @@ class Loads:
         self._document["throughput"][workload.operation] = long_run
         if rate := long_run["ops_per_s"] // 2:
             load = replace(self._on_schedule(workload, rate, self._scheduled_s), writes_max=self._writes_left)
-            half = await self._measure(load, self._processes, " (half of the throughput)")
+            half = await self._measure(load, self._processes_max, " (half of the throughput)")
             self._document["half_load"][workload.operation] = half
 
-    async def _steps(self, workload: Workload, light: Step) -> list[Step]:
+    async def _run_short_steps(self, workload: Workload, light: Step) -> list[Step]:
         steps: list[Step] = []
         for clients in config.MEASURE_CLIENTS:
             is_short_of_space = workload.operation == "put" and 4 * clients > self._writes_per_step
@@ -105,11 +106,11 @@ class Loads:
         return steps
 
     def _processes_for(self, clients: int) -> int:
-        return max(1, min(self._processes, clients // config.MEASURE_CLIENTS_PER_PROCESS))
+        return max(1, min(self._processes_max, clients // config.MEASURE_CLIENTS_PER_PROCESS))
 
     def _on_schedule(self, workload: Workload, rate: float, seconds: float) -> Workload:
         """Return a load that never waits for replies, and lasts for at least two operations."""
-        clients = clients_for_rate(rate, workload.timeout_s, self._processes)
+        clients = clients_for_rate(rate, workload.timeout_s, self._processes_max)
         return replace(workload, rate=rate, clients=clients, seconds=max(seconds, 2 / rate))
 
     async def _measure(self, load: Workload, processes: int, purpose: str = "") -> Step:
@@ -151,7 +152,8 @@ def _has_kept_up(load: Workload, result: LoadResult[None]) -> bool:
     p99 bound, a queue could grow throughout the run."""
     assert load.rate is not None
     assert load.seconds is not None
-    if not len(recording := result.recording):
+    recording = result.recording
+    if not len(recording):
         return False
     before_first_answer_s = max(0.0, recording.latencies()[0] / 1e9 - load.warmup_s)
     answering_s = load.seconds - before_first_answer_s - config.MIN_RATE_JITTER_S

@@ -102,12 +102,12 @@ class _Observation:
         """Wait until all members follow one leader, and return that leader. Raises ClusterFailed."""
         missing = ""
         with trio.move_on_after(config.OBSERVATION_WAIT_S):
-            while isinstance(found := await leader_of_whole_cluster(self.client), str):
-                if found != missing:
-                    click.echo(f"Waiting for {found}.", err=True)
-                missing = found
+            while isinstance(leader_or_reason := await leader_of_whole_cluster(self.client), str):
+                if leader_or_reason != missing:
+                    click.echo(f"Waiting for {leader_or_reason}.", err=True)
+                missing = leader_or_reason
                 await trio.sleep(config.OBSERVATION_POLL_S)
-            return found
+            return leader_or_reason
         raise ClusterFailed(f"still waiting for {missing} after {config.OBSERVATION_WAIT_S:g} s")
 
     async def trial(self, number: int) -> Trial:
@@ -115,28 +115,29 @@ class _Observation:
         prefix = b"%b%b/%d/" % (self.workload.key_prefix, self.fault.encode(), number)
         probe = Probe(self.connection, self.workload.rate, prefix, keys=None)
         leader = await self.until_ready()
-        allowed = await writes_allowed(self.workload)
-        affordable_s = allowed / probe.rate - config.FAILOVER_TRIAL_S
-        check_space(int(2 * config.FAILOVER_TRIAL_S * probe.rate), allowed, "lower --rate")
+        allowed_writes = await writes_allowed(self.workload)
+        affordable_s = allowed_writes / probe.rate - config.FAILOVER_TRIAL_S
+        check_space(int(2 * config.FAILOVER_TRIAL_S * probe.rate), allowed_writes, "lower --rate")
         succession = Succession(self.workload, leader)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(probe.run)
             async with trio.open_nursery() as following:
                 following.start_soon(succession.run)
-                await _until_served(probe, 0.0)
+                await _wait_until_served(probe, 0.0)
                 await trio.sleep(config.FAILOVER_LEAD_S)
                 self.operator.fail(leader, self.fault)
-                with trio.move_on_after(wait_s := min(config.OBSERVATION_WAIT_S, affordable_s)):
+                wait_s = min(config.OBSERVATION_WAIT_S, affordable_s)
+                with trio.move_on_after(wait_s):
                     await succession.is_replaced.wait()
                 following.cancel_scope.cancel()
             if not succession.is_replaced.is_set():
                 raise ClusterFailed(f"no new leader replaced {leader.name} within {wait_s:.0f} s")
-            await _until_served(probe, succession.replaced_at)
+            await _wait_until_served(probe, succession.replaced_at)
             await trio.sleep(config.FAILOVER_TRAIL_S)
             probe.stop()
         self.operator.heal(leader)
         trial = measured(Trial(number, leader.name), probe, succession)
-        trial.findings = check(probe.writes, await _stored(self.client, probe.prefix))
+        trial.findings = check(probe.writes, await _read_stored_versions(self.client, probe.prefix))
         return trial
 
 
@@ -159,12 +160,13 @@ def _outage(writes: Sequence[Write], lost_at: float, replaced_at: float) -> tupl
     """Return the longest gap between acknowledgements around a change of leader. A stall while the person was
     still getting ready does not count."""
     moments = sorted(write.ended for write in writes if write.acknowledged)
-    first, last = lost_at - config.FAILOVER_TRAIL_S, replaced_at + config.FAILOVER_TRAIL_S
+    first = lost_at - config.FAILOVER_TRAIL_S
+    last = replaced_at + config.FAILOVER_TRAIL_S
     gaps = [(begin, end) for begin, end in pairwise(moments) if end >= first and begin <= last]
     return max(gaps, key=lambda gap: gap[1] - gap[0])
 
 
-async def _until_served(probe: Probe, since: float) -> None:
+async def _wait_until_served(probe: Probe, since: float) -> None:
     """Wait until one of the probe's writes has succeeded since the time `since`. Raises ClusterFailed."""
     with trio.move_on_after(config.FAILOVER_TRIAL_S):
         await probe.until_served_since(since)
@@ -173,7 +175,7 @@ async def _until_served(probe: Probe, since: float) -> None:
     raise ClusterFailed(f"no write succeeded within {config.FAILOVER_TRIAL_S:g} s{reasons}")
 
 
-async def _stored(client: Client, prefix: bytes) -> dict[bytes, list[Version]]:
+async def _read_stored_versions(client: Client, prefix: bytes) -> dict[bytes, list[Version]]:
     """Return the versions of each key, without reading its history, which the cluster may compact at any
     time. Each write has its own key, so a write that was applied twice shows as version 2. Raises
     ClusterFailed."""

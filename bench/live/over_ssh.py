@@ -84,9 +84,8 @@ class _Run:
         self._logins.open(description.machines)
         connection = self._logins.to(client)
         argv = [_BENCH, *order.arguments, f"--prefix={order.prefix or f'{client.name}/'}", "--json=-"]
-        argv.append(
-            f"--cues={','.join(order.faults)}"
-        )  # even if empty, so that only this side prints a summary
+        # Pass --cues even if it is empty, so that only this side prints a summary.
+        argv.append(f"--cues={','.join(order.faults)}")
         if order.faults:
             self._confirm()
             argv.append(f"--trials={order.trials}")
@@ -111,7 +110,7 @@ class _Run:
             raise Refused(f"raftd-bench failed on {client.name}")
         if order.faults and not self._is_interrupted:
             try:
-                self._until_spare_member()
+                self._wait_for_spare_member()
             except Blocked as blocked:  # still return the results
                 _say(f"After the last fault, {blocked}; run `clientctl doctor`.")
         return json.loads(output)
@@ -122,8 +121,8 @@ class _Run:
                 raise Refused(
                     f"{node.name} has no SSH access, so a fault cannot be caused there if it is the leader"
                 )
-            self._logins.to(node)
-        self._until_spare_member(0)
+            self._logins.to(node)  # raises if the login has failed
+        self._wait_for_spare_member(timeout_s=0)
         if not self._order.is_confirmed:
             verbs = ", then ".join(display_name(fault) for fault in self._order.faults)
             cluster, times = self._folders.description.cluster, self._order.trials
@@ -136,7 +135,7 @@ class _Run:
             if not click.confirm(question, err=True):
                 raise Refused("nothing was done")
 
-    def _until_spare_member(self, timeout_s: float = config.FAILOVER_STEADY_S) -> None:
+    def _wait_for_spare_member(self, timeout_s: float = config.FAILOVER_STEADY_S) -> None:
         try:
             state = trio.run(until_healthy, operator_client(self._folders, self._logins), timeout_s)
         except Blocked as blocked:
@@ -153,7 +152,7 @@ class _Run:
         if fault:
             if name not in self._nodes or fault not in self._order.faults:
                 raise Refused(f"the leader {name} is not a node of {self._order.directory}")
-            self._until_spare_member()
+            self._wait_for_spare_member()
             if self._is_interrupted:
                 return
             self._failed_node = node = self._nodes[name]

@@ -48,9 +48,8 @@ async def own_prefix(workload: Workload) -> str | None:
         except KeyValueError, OSError, ValueError:
             return None  # the run meets the same problem, and reports it
     for permission in permissions or ():
-        is_prefix = 0 < len(permission.key) <= config.PREFIX_BYTES_MAX and permission.range_end == prefix_end(
-            permission.key
-        )
+        has_usable_length = 0 < len(permission.key) <= config.PREFIX_BYTES_MAX
+        is_prefix = has_usable_length and permission.range_end == prefix_end(permission.key)
         if is_prefix and permission.permType == Permission.READWRITE:
             with suppress(UnicodeDecodeError):
                 return permission.key.decode()
@@ -132,6 +131,7 @@ async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
         try:
             yield
         finally:
+            # Why keys may be left; empty once a delete has found none.
             reason = "new keys keep appearing"
             with trio.move_on_after(config.CLEANUP_S, shield=True):
                 while reason:
@@ -153,8 +153,9 @@ async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
 async def in_workspace(workload: Workload, run: Callable[[], Awaitable[None]]) -> None:
     """Await `run` until it ends or a signal arrives, and then delete the workload's prefix."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(cancel_at_signal, running := trio.CancelScope())
+        run_scope = trio.CancelScope()
+        nursery.start_soon(cancel_at_signal, run_scope)
         async with removed_afterwards(workload):
-            with running:
+            with run_scope:
                 await run()
         nursery.cancel_scope.cancel()

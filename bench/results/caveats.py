@@ -30,9 +30,11 @@ def failure_of(errors: Counter[str]) -> str | None:
 
 def load_caveats(document: LoadDocument) -> list[str]:
     """Return a line for each way in which the load of `bench put`, `get`, `mixed` or `watch` fell short."""
-    flags, lines = document["flags"], []
+    flags = document["flags"]
+    lines = []
     # The earliest results of schema version 2 have neither `delayed` nor `keys_not_found`.
-    delayed, unsent = document.get("delayed", 0), document["unsent"]
+    delayed = document.get("delayed", 0)
+    unsent = document["unsent"]
     if delayed + unsent > DELAYED_SHARE_MAX * document["operations"]:
         if flags["operation"] == "watch":
             remedy = f"the writer keeps at most {OPEN_LOOP_CLIENTS_MAX:,} puts in flight; lower --rate"

@@ -92,23 +92,23 @@ def cell(runs: Sequence[Run], task: str, access_path: str, generator: str | None
             by_generator.setdefault(run["generator"], []).append(run)
     if not by_generator:
         return None
-    better = max(sorted(by_generator), key=lambda name: _merit(by_generator[name]))
-    best_runs = by_generator[better]
+    best_generator = max(sorted(by_generator), key=lambda name: _generator_rank(by_generator[name]))
+    best_runs = by_generator[best_generator]
     return Cell(
-        generator=better,
+        generator=best_generator,
         limited=2 * sum(run["limited"] for run in best_runs) > len(best_runs),
         by_round={run["round"]: run for run in best_runs},
     )
 
 
-def _merit(runs: Sequence[Run]) -> tuple[float, float]:
+def _generator_rank(runs: Sequence[Run]) -> tuple[float, float]:
     """Return the sort key for generators: throughput in a closed loop; in an open loop, whether the rate was
     kept, and then p99."""
-    reached = median_of(runs, rate_of) or 0.0
-    asked = median_of(runs, lambda run: run.get("rate"))
-    if asked is None:
-        return reached, 0.0
-    return float(reached >= KEPT_SHARE * asked), -(median_of(runs, p99_of) or float("inf"))
+    reached_rate = median_of(runs, rate_of) or 0.0
+    requested_rate = median_of(runs, lambda run: run.get("rate"))
+    if requested_rate is None:
+        return reached_rate, 0.0
+    return float(reached_rate >= KEPT_SHARE * requested_rate), -(median_of(runs, p99_of) or float("inf"))
 
 
 def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ratio | None:
@@ -116,11 +116,9 @@ def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ra
     if ours is None or other is None:
         return None
     ratios = []
-    for number_of_round in ours.by_round.keys() & other.by_round.keys():
-        our_value, other_value = (
-            figure(ours.by_round[number_of_round]),
-            figure(other.by_round[number_of_round]),
-        )
+    for round_number in ours.by_round.keys() & other.by_round.keys():
+        our_value = figure(ours.by_round[round_number])
+        other_value = figure(other.by_round[round_number])
         if our_value is not None and other_value:
             ratios.append(our_value / other_value)
     ratios.sort()
@@ -128,10 +126,10 @@ def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ra
 
 
 def ratio_text(ours: Cell | None, other: Cell | None, figure: Figure = rate_of, mark: str = "") -> str:
-    found = ratio(ours, other, figure)
-    if found is None:
+    result = ratio(ours, other, figure)
+    if result is None:
         return UNMEASURED
-    return f"{found.median:.2f}{mark} ({found.low:.2f}–{found.high:.2f})"
+    return f"{result.median:.2f}{mark} ({result.low:.2f}–{result.high:.2f})"
 
 
 def limits(ours: Cell | None, peer: Cell | None) -> str:
@@ -148,15 +146,15 @@ def task_names(runs: Sequence[Run]) -> list[str]:
 def headline(runs: Sequence[Run], task: str, access_path: str) -> Headline:
     """Return a document's headline figures: the medians of one task and access path, and the errors of all
     runs."""
-    found = cell(runs, task, access_path)
+    result = cell(runs, task, access_path)
     errors: Counter[str] = Counter()
     for run in runs:
         errors.update(run["errors"])
     return {
         "headline": f"{task}: {access_path}",
-        "ops_per_s": found.median(rate_of) if found else None,
+        "ops_per_s": result.median(rate_of) if result else None,
         "latency_ms": {
-            name: found.median(latency_of(name)) if found else None for name in COMMON_PERCENTILES
+            name: result.median(latency_of(name)) if result else None for name in COMMON_PERCENTILES
         },
         "errors": dict(errors.most_common()),
     }
@@ -193,8 +191,8 @@ def _all_tables(document: CompareResults) -> Iterator[tuple[str, Row, Sequence[R
             yield heading, _RATIO_HEADER, _ratio_rows(runs, access_path)
     yield "etcd by both load generators: Python, compiled", _GENERATOR_HEADER, _generator_rows(runs)
     memory = [
-        ["anonymous", *_memory(runs, titles, "anonymous_bytes")],
-        ["resident, mapped files included", *_memory(runs, titles, "resident_bytes")],
+        ["anonymous", *_memory_cells(runs, titles, "anonymous_bytes")],
+        ["resident, mapped files included", *_memory_cells(runs, titles, "resident_bytes")],
     ]
     yield "Peak memory in MiB, all server processes together", header, memory
     for fault, access_paths in document["failover"].items():
@@ -278,8 +276,8 @@ def _generator_rows(runs: Sequence[Run]) -> list[list[str]]:
         python, compiled = cell(runs, task, PEER, PYTHON), cell(runs, task, PEER, COMPILED)
         if python is None or compiled is None:
             continue
-        running = median_of(python.by_round.values(), lambda run: max(run["cpu_shares"]))
-        waited = median_of(python.by_round.values(), lambda run: max(run["wait_shares"]))
+        cpu_share = median_of(python.by_round.values(), lambda run: max(run["cpu_shares"]))
+        wait_share = median_of(python.by_round.values(), lambda run: max(run["wait_shares"]))
         rows.append(
             [
                 task,
@@ -287,17 +285,17 @@ def _generator_rows(runs: Sequence[Run]) -> list[list[str]]:
                 ratio_text(python, compiled),
                 ", ".join(number(result.median(p50_of)) for result in (python, compiled)),
                 ", ".join(number(result.median(p99_of)) for result in (python, compiled)),
-                f"{running:.0%}, {waited:.0%}",
+                f"{cpu_share:.0%}, {wait_share:.0%}",
             ]
         )
     return rows
 
 
-def _memory(runs: Sequence[Run], access_paths: Mapping[str, str], name: MemoryFigure) -> list[str]:
+def _memory_cells(runs: Sequence[Run], access_paths: Mapping[str, str], name: MemoryFigure) -> list[str]:
     row = []
     for access_path in access_paths:
-        seen = [run[name] for run in runs if run["way"] == access_path]
-        row.append(f"{max(seen) / (1 << 20):,.0f}" if seen else UNMEASURED)
+        sizes_bytes = [run[name] for run in runs if run["way"] == access_path]
+        row.append(f"{max(sizes_bytes) / (1 << 20):,.0f}" if sizes_bytes else UNMEASURED)
     return row
 
 
@@ -306,12 +304,15 @@ def _failover_table(access_paths: Mapping[str, PathFailovers]) -> tuple[list[str
     header += ["longest call", "errors", "at writes/s", "trials"]
     rows = []
     for figures in access_paths.values():
-        gap, first = figures["summary_ms"]["unavailable"], figures["summary_ms"]["first_success"]
+        unavailable_ms, first_success_ms = (
+            figures["summary_ms"]["unavailable"],
+            figures["summary_ms"]["first_success"],
+        )
         rows.append(
             [
                 figures["title"],
-                *(number(gap[name]) for name in SPREAD_COLUMNS),
-                *(number(first[name]) for name in SPREAD_COLUMNS),
+                *(number(unavailable_ms[name]) for name in SPREAD_COLUMNS),
+                *(number(first_success_ms[name]) for name in SPREAD_COLUMNS),
                 number(figures["summary_ms"]["longest_wait"]["max"]),
                 f"{sum(figures['errors'].values()):,}",
                 f"{figures['rate']:g}",
@@ -336,11 +337,13 @@ def notes(document: CompareResults) -> list[str]:
         if mark in marks
     ]
     if delay_ms := document.get("flags", {}).get("sync_delay_ms"):
-        but = ", except the second one of each LMDB commit" * ("lmdb_sync_undelayed" in document["flags"])
-        lines.append(f"Each sync of both systems was delayed by {delay_ms} ms{but}.")
-    keys = document.get("flags", {}).get("random_keys")
-    order = "at random" if keys else "at random, or by etcdload in order"
-    lines.append(f"There were {keys or COMPARE_KEY_SPACE:,} keys, chosen {order}.")
+        exception = ""
+        if "lmdb_sync_undelayed" in document["flags"]:
+            exception = ", except the second one of each LMDB commit"
+        lines.append(f"Each sync of both systems was delayed by {delay_ms} ms{exception}.")
+    random_keys = document.get("flags", {}).get("random_keys")
+    order = "at random" if random_keys else "at random, or by etcdload in order"
+    lines.append(f"There were {random_keys or COMPARE_KEY_SPACE:,} keys, chosen {order}.")
     if iops := document.get("flags", {}).get("write_iops"):
         lines.append(f"Each node was limited to {iops:,} writes per second.")
     lines += _open_loop_lines(runs, titles)
@@ -380,9 +383,11 @@ def _compaction_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[st
     """Return how often each cluster was compacted under load, and whether it kept up."""
     lines = []
     for task, (access_path, title) in product(task_names(runs), titles.items()):
-        if (result := cell(runs, task, access_path)) and (
-            count := result.median(lambda run: run.get("compactions"))
-        ) is not None:
+        result = cell(runs, task, access_path)
+        if result is None:
+            continue
+        count = result.median(lambda run: run.get("compactions"))
+        if count is not None:
             catch_up_s = number(result.median(lambda run: run["compaction_catch_up_s"]))
             lines.append(
                 f"{task}, {title}: {count:g} compactions per run; removing the rest of the history "

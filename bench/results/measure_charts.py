@@ -45,28 +45,32 @@ def latency_by_throughput(steps: Sequence[Step], bound_ms: float | None, long_ru
     steps, medians, tails = zip(*measured, strict=True)
     throughput = long_run["ops_per_s"] if long_run else 0.0
     long_ms = [ms for name in ("p50", "p99") if long_run and (ms := long_run["latency_ms"][name])]
-    rates = _linear(0, 1.08 * max(throughput, *(step["ops_per_s"] for step in steps)))
+    rate_axis = _linear_axis(0, 1.08 * max(throughput, *(step["ops_per_s"] for step in steps)))
     shown_ms = [*medians, *tails, *long_ms, *filter(None, [bound_ms])]
-    latencies = _logarithmic(min(shown_ms) / 2, max(shown_ms) * 2.5)
-    xs = [rates.percent(step["ops_per_s"]) for step in steps]
+    latency_axis = _logarithmic_axis(min(shown_ms) / 2, max(shown_ms) * 2.5)
+    xs = [rate_axis.percent(step["ops_per_s"]) for step in steps]
     operation = steps[0]["operation"]
-    shapes = list(_bottom_axis(rates, f"{operation}s per second"))
-    for tick in latencies.ticks:
-        y = 100 - latencies.percent(tick)
+    shapes = list(_bottom_axis(rate_axis, f"{operation}s per second"))
+    for tick in latency_axis.ticks:
+        y = 100 - latency_axis.percent(tick)
         shapes += [_line(0, y, 100, y, "grid"), _text(0, y, f"{number(tick)} ms", "end", dx=-6, dy=4)]
-    upper, lower = (
-        [(x, 100 - latencies.percent(ms)) for x, ms in zip(xs, values, strict=True)]
+    tail_points, median_points = (
+        [(x, 100 - latency_axis.percent(ms)) for x, ms in zip(xs, values, strict=True)]
         for values in (tails, medians)
     )
-    shapes += [*_curve(upper, "tail"), *_curve(lower, "median"), *_client_counts(steps, lower)]
+    shapes += [
+        *_curve(tail_points, "tail"),
+        *_curve(median_points, "median"),
+        *_client_counts(steps, median_points),
+    ]
     if bound_ms:
-        y = 100 - latencies.percent(bound_ms)
+        y = 100 - latency_axis.percent(bound_ms)
         label = _text(0, y, f"p99 bound: {bound_ms:g} ms", "label bound", dx=4, dy=-5)
         shapes += [_line(0, y, 100, y, "bound"), label]
     if throughput:
-        x = rates.percent(throughput)
+        x = rate_axis.percent(throughput)
         shapes += _marker(x, 0, f"throughput: {number(throughput)}")
-        shapes += [_dot(x, 100 - latencies.percent(ms), "long") for ms in long_ms]
+        shapes += [_dot(x, 100 - latency_axis.percent(ms), "long") for ms in long_ms]
     return _figure(f"curves {operation}", f"Latency of {operation}s", shapes)
 
 
@@ -77,10 +81,10 @@ def _curve(points: Sequence[tuple[float, float]], style: str) -> Iterator[str]:
 
 def _client_counts(steps: Sequence[Step], points: Sequence[tuple[float, float]]) -> Iterator[str]:
     """Label the points, except where that would cover another label."""
-    taken: list[tuple[float, float]] = []
+    label_positions: list[tuple[float, float]] = []
     for step, (x, y) in zip(steps, points, strict=True):
-        if all(abs(x - left) > _LABEL_WIDTH or abs(y - top) > _LABEL_HEIGHT for left, top in taken):
-            taken.append((x, y))
+        if all(abs(x - left) > _LABEL_WIDTH or abs(y - top) > _LABEL_HEIGHT for left, top in label_positions):
+            label_positions.append((x, y))
             yield _text(x, y, f"{step['clients']:,}", "label", dx=4, dy=16)
 
 
@@ -89,19 +93,21 @@ def time_line(trial: TrialFigures, caption: str, *, is_fault_timed: bool) -> str
     fault is known, the times count from the last write before it."""
     writes, elected_ms, outage_ms = trial["acknowledged_at_ms"], trial["elected_ms"], trial["unavailable_ms"]
     gaps = (gap for gap in pairwise(writes) if gap[1] >= 0)
+    # The outage is the gap between two writes whose length is closest to the measured one.
     began_ms, ended_ms = min(gaps, key=lambda gap: abs(gap[1] - gap[0] - (outage_ms or 0.0)), default=(0, 0))
     end_ms = max(ended_ms, elected_ms or 0.0)
     margin_ms = max(_MARGIN_MS, end_ms / 2)
     # Beyond the recorded writes, the empty space would look like another outage.
-    time = _linear(max(-margin_ms, writes[0]), max(end_ms, min(end_ms + margin_ms, writes[-1])) + 1)
-    begin, end = max(0.0, time.percent(began_ms)), time.percent(ended_ms)
+    axis = _linear_axis(max(-margin_ms, writes[0]), max(end_ms, min(end_ms + margin_ms, writes[-1])) + 1)
+    begin = max(0.0, axis.percent(began_ms))
+    end = axis.percent(ended_ms)
     shapes = [f'<rect x="{begin:.2f}%" y="50%" width="{end - begin:.2f}%" height="50%"/>']
-    strokes = {round(time.percent(ms), 1) for ms in writes if time.low <= ms <= time.high}
+    strokes = {round(axis.percent(ms), 1) for ms in writes if axis.low <= ms <= axis.high}
     shapes += [_line(x, 50, x, 100, "write") for x in sorted(strokes)]
-    shapes += _marker(time.percent(0), 0, f"fault: {trial['leader']}")
+    shapes += _marker(axis.percent(0), 0, f"fault: {trial['leader']}")
     if elected_ms is not None:
-        shapes += _marker(time.percent(elected_ms), 24, f"election: {number(elected_ms)} ms")
-    shapes += _bottom_axis(time, f"ms since the {'' if is_fault_timed else 'last write before the '}fault")
+        shapes += _marker(axis.percent(elected_ms), 24, f"election: {number(elected_ms)} ms")
+    shapes += _bottom_axis(axis, f"ms since the {'' if is_fault_timed else 'last write before the '}fault")
     return _figure("timeline put", caption, shapes)
 
 
@@ -111,14 +117,14 @@ def _marker(x: float, y: float, label: str) -> list[str]:
     return [_line(x, y, x, 100, "marker"), _text(x, y, label, style, dx=dx, dy=11)]
 
 
-def _linear(low: float, high: float) -> _Axis:
-    least = (high - low) / _INTERVALS_MAX
-    power = 10.0 ** math.floor(math.log10(least))
-    step = next(power * factor for factor in (1, 2, 5, 10) if power * factor >= least)
+def _linear_axis(low: float, high: float) -> _Axis:
+    step_min = (high - low) / _INTERVALS_MAX
+    power = 10.0 ** math.floor(math.log10(step_min))
+    step = next(power * factor for factor in (1, 2, 5, 10) if power * factor >= step_min)
     return _Axis(low, high, [step * n for n in range(math.ceil(low / step), math.floor(high / step) + 1)])
 
 
-def _logarithmic(low: float, high: float) -> _Axis:
+def _logarithmic_axis(low: float, high: float) -> _Axis:
     powers = range(math.floor(math.log10(low)), math.ceil(math.log10(high)) + 1)
     ticks = [factor * 10.0**power for power in powers for factor in (1, 3)]
     return _Axis(low, high, [tick for tick in ticks if low <= tick <= high], is_logarithmic=True)

@@ -58,7 +58,8 @@ class Check(NamedTuple):
 def min_rate_checks(run: MinRate, bound_ms: float | None) -> list[Check]:
     """Return the three conditions of --min-rate."""
     assert bound_ms is not None
-    p99_ms, failed = run["latency_ms"]["p99"], errors_of([run]).total()
+    p99_ms = run["latency_ms"]["p99"]
+    failed = errors_of([run]).total()
     is_within = p99_ms is not None and p99_ms <= bound_ms
     pace = "kept up" if run["kept_up"] else "fell behind"
     who = "load generator" if run["generator"]["limited"] and not run["kept_up"] else "cluster"

@@ -28,7 +28,7 @@ from bench.trials.outages import FAULT_WORDS, verdict
 
 _PERCENTILES: tuple[Percentile, ...] = ("p50", "p90", "p99", "max")
 _UNMEASURED = "not measured"
-_UNREPORTED = "cores, memory and build are not reported"
+_UNREPORTED_TEXT = "cores, memory and build are not reported"
 
 
 class Table(NamedTuple):
@@ -45,24 +45,25 @@ class KeyFigure(NamedTuple):
 
 def key_figures(document: MeasureDocument) -> list[KeyFigure]:
     return [
-        KeyFigure("Write latency", *_write_latency(document)),
-        KeyFigure("Throughput", *_throughput(document, "put")),
-        KeyFigure("Read throughput", *_throughput(document, "get")),
-        KeyFigure("Failover time", *_failover_time(document)),
+        KeyFigure("Write latency", *_write_latency_texts(document)),
+        KeyFigure("Throughput", *_throughput_texts(document, "put")),
+        KeyFigure("Read throughput", *_throughput_texts(document, "get")),
+        KeyFigure("Failover time", *_failover_time_texts(document)),
     ]
 
 
-def _write_latency(document: MeasureDocument) -> tuple[str, str]:
+def _write_latency_texts(document: MeasureDocument) -> tuple[str, str]:
     if (run := light_puts(document)) is None:
         return _UNMEASURED, "no put succeeded"
     p50, p99 = number(run["latency_ms"]["p50"]), number(run["latency_ms"]["p99"])
     return f"{p50} ms", f"median at {run['rate']:g} puts/s; 99 % within {p99} ms"
 
 
-def _throughput(document: MeasureDocument, operation: str) -> tuple[str, str]:
+def _throughput_texts(document: MeasureDocument, operation: str) -> tuple[str, str]:
     if (run := document["throughput"].get(operation)) is None:
-        is_cut_short = document["interrupted"]
-        return _UNMEASURED, "the run ended early" if is_cut_short else "this needs a release later than 0.5.0"
+        if document["interrupted"]:
+            return _UNMEASURED, "the run ended early"
+        return _UNMEASURED, "this needs a release later than 0.5.0"
     if errors_of([run]) and not run["operations"]:
         return _UNMEASURED, f"no {operation} succeeded"
     p50, p99 = number(run["latency_ms"]["p50"]), number(run["latency_ms"]["p99"])
@@ -92,7 +93,7 @@ def min_rate_verdict(document: MeasureDocument) -> list[str]:
     ]
 
 
-def _failover_time(document: MeasureDocument) -> tuple[str, str]:
+def _failover_time_texts(document: MeasureDocument) -> tuple[str, str]:
     """Return the value and the detail of the key figure. The fault with the longest outage comes first."""
     medians = [
         (figures["summary_ms"]["unavailable"]["p50"] or 0.0, FAULT_WORDS[fault])
@@ -102,9 +103,9 @@ def _failover_time(document: MeasureDocument) -> tuple[str, str]:
         return _UNMEASURED, "the run ended early"
     if not medians:
         return _UNMEASURED, "on three or more nodes, add --failover, or try --local"
-    (longest_ms, how), *others = sorted(medians, reverse=True)
+    (longest_ms, fault_word), *others = sorted(medians, reverse=True)
     details = [
-        f"median outage when the leader was {how}",
+        f"median outage when the leader was {fault_word}",
         *(f"{label}: {number(ms)} ms" for ms, label in others),
     ]
     return f"{number(longest_ms)} ms", "; ".join(details)
@@ -175,10 +176,9 @@ def _failover_table(document: MeasureDocument) -> Table:
 
 def tables(document: MeasureDocument) -> list[Table]:
     """Return the tables that have rows."""
-    found = (
-        build(document) for build in (_throughput_table, _scheduled_table, _steps_table, _failover_table)
-    )
-    return [table for table in found if table.rows]
+    builders = (_throughput_table, _scheduled_table, _steps_table, _failover_table)
+    all_tables = [build(document) for build in builders]
+    return [table for table in all_tables if table.rows]
 
 
 def caveats(document: MeasureDocument) -> list[str]:
@@ -189,17 +189,18 @@ def caveats(document: MeasureDocument) -> list[str]:
         lines.append(f"The results are partial: {document['failure'] or 'the run was interrupted'}.")
     for run in document["throughput"].values():
         lines += _throughput_caveats(document, run)
-    if busy := [
+    busy_machines = [
         machine for machine in document["machines"] if machine["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE
-    ]:
+    ]
+    if busy_machines:
         shares = "; ".join(
-            (f"{machine['other_cpu_share']:.0%} on the machine of {_listed(machine['programs'])}")
-            for machine in busy
+            (f"{machine['other_cpu_share']:.0%} on the machine of {_join_with_and(machine['programs'])}")
+            for machine in busy_machines
         )
         lines.append(
             "The figures are noisy, because something else used CPU time on "
-            f"{counted(len(busy), 'machine')} ({shares}). That may be another program, or the hypervisor if "
-            "a burstable instance has run out of CPU credits. Measure again when it is idle."
+            f"{counted(len(busy_machines), 'machine')} ({shares}). That may be another program, or the "
+            "hypervisor if a burstable instance has run out of CPU credits. Measure again when it is idle."
         )
     if any(run["generator"]["limited"] for run in runs):
         lines.append(
@@ -222,18 +223,22 @@ def caveats(document: MeasureDocument) -> list[str]:
 
 
 def _throughput_caveats(document: MeasureDocument, run: Step) -> Iterator[str]:
-    operation, p99_ms, bound_ms = run["operation"], run["latency_ms"]["p99"], document["flags"]["p99_ms"]
-    subject = f"the throughput of {operation}s"
+    operation = run["operation"]
+    p99_ms = run["latency_ms"]["p99"]
+    bound_ms = document["flags"]["p99_ms"]
+    figure_name = f"the throughput of {operation}s"
     if p99_ms and bound_ms and p99_ms > bound_ms:
-        yield f"At {subject}, the p99 of {number(p99_ms)} ms is above the bound of {bound_ms:g} ms (--p99)."
+        yield (
+            f"At {figure_name}, the p99 of {number(p99_ms)} ms is above the bound of {bound_ms:g} ms (--p99)."
+        )
     elif run["clients"] == MEASURE_CLIENTS[-1] and _is_rising(short_steps(document, operation)):
-        yield f"More than {run['clients']:,} clients may raise {subject}, which was still rising."
+        yield f"More than {run['clients']:,} clients may raise {figure_name}, which was still rising."
     if operation == "put" and round(run["duration_s"]) < MEASURE_LONG_S:
         remedy = "" if run["generator"]["space_limit_reached"] else " Run again without --seconds."
         seconds = number(run["duration_s"])
-        yield f"The run for {subject} took only {seconds} s, and may have missed the flushes.{remedy}"
+        yield f"The run for {figure_name} took only {seconds} s, and may have missed the flushes.{remedy}"
     if too_short(run):
-        yield f"Each client made only a few calls, so {subject} is imprecise."
+        yield f"Each client made only a few calls, so {figure_name} is imprecise."
 
 
 def _is_rising(steps: Sequence[Step]) -> bool:
@@ -241,7 +246,7 @@ def _is_rising(steps: Sequence[Step]) -> bool:
     return len(rates) > 1 and rates[-1] > (1 + MEASURE_RISING_SHARE) * max(rates[:-1])
 
 
-def _listed(names: Sequence[str]) -> str:
+def _join_with_and(names: Sequence[str]) -> str:
     return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
 
 
@@ -251,14 +256,14 @@ def server_conditions(document: MeasureDocument) -> Iterator[tuple[str, str]]:
     for server in document["cluster"].get("servers", ()):
         build = "compiled" if server["compiled"] else "plain Python"
         text = f"{counted(server['cores'], 'core')}, {server['memory_bytes'] / (1 << 30):.1f} GiB, {build}"
-        groups.setdefault(_UNREPORTED if server["compiled"] is None else text, []).append(server["name"])
+        groups.setdefault(_UNREPORTED_TEXT if server["compiled"] is None else text, []).append(server["name"])
     for text, names in groups.items():
-        yield "servers", f"{_listed(names)}: {text}"
+        yield "servers", f"{_join_with_and(names)}: {text}"
     if not groups:
-        yield "servers", _UNREPORTED
+        yield "servers", _UNREPORTED_TEXT
     for machine in document.get("machines", ()):  # `report` also passes the documents of single loads
         if len(machine["programs"]) > 1:
-            yield "on one machine", _listed(machine["programs"])
+            yield "on one machine", _join_with_and(machine["programs"])
 
 
 def subject(document: MeasureDocument) -> str:
@@ -269,7 +274,9 @@ def subject(document: MeasureDocument) -> str:
 
 def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
     flags, cluster, host = document["flags"], document["cluster"], document["host"]
-    access = ["TLS" if flags["tls"] else "plaintext", *([f"user {flags['user']}"] if flags["user"] else [])]
+    access = ["TLS" if flags["tls"] else "plaintext"]
+    if flags["user"]:
+        access.append(f"user {flags['user']}")
     clients = (
         "tasks that share the Python library's connections, which batch their calls"
         if flags["protocol"] == "session"

@@ -95,13 +95,17 @@ def plot_load(document: LoadDocument, path: Path) -> None:
     )
     over_time.set_xlabel("second")
     over_time.set_ylabel("operations in it")
-    late = over_time.twinx()
+    latency_axes = over_time.twinx()
     middles = [second + 0.5 for second in seconds]
-    late.plot(middles, [point["p99_ms"] for point in document["series"]], color="#d62728", label="p99")
-    late.plot(middles, [point["p50_ms"] for point in document["series"]], color="#ff9896", label="p50")
-    late.set_ylabel("latency in ms")
-    late.set_ylim(bottom=0)
-    late.legend(loc="lower right")
+    latency_axes.plot(
+        middles, [point["p99_ms"] for point in document["series"]], color="#d62728", label="p99"
+    )
+    latency_axes.plot(
+        middles, [point["p50_ms"] for point in document["series"]], color="#ff9896", label="p50"
+    )
+    latency_axes.set_ylabel("latency in ms")
+    latency_axes.set_ylim(bottom=0)
+    latency_axes.legend(loc="lower right")
     draw_percentiles(percentiles, {"": document["percentile_curve"]})
     flags = document["flags"]
     figure.suptitle(f"{flags['operation']}, {flags['clients']} clients, {document['ops_per_s']:,.0f}/s")

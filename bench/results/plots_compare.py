@@ -78,7 +78,8 @@ def _finish_bars(axes: Any) -> None:
 def _draw_percentiles(axes: Any, document: CompareResults, task: str) -> None:
     """Plot the percentiles of the median round by throughput. Uses our own generator's runs, which keep every
     sample."""
-    curves, colours = {}, []
+    curves = {}
+    colours = []
     for access_path, title in document["ways"].items():
         runs = [
             run
@@ -102,7 +103,8 @@ def _draw_reads(axes: Any, document: CompareResults) -> None:
 
 def draw_outages(axes: Any, title: str, access_paths: dict[str, PathFailovers]) -> None:
     """Draw a bar for each trial, as long as its time without a write."""
-    row, ticks = 0, {}
+    row = 0
+    ticks = {}
     for access_path, figures in access_paths.items():
         outages = [trial["unavailable_ms"] or 0.0 for trial in figures["trials"]]
         bars = axes.barh(range(row, row + len(outages)), outages, color=COLOURS[access_path])

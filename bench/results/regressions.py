@@ -42,7 +42,9 @@ class Change(NamedTuple):
     def factor(self) -> float:
         """How many times worse the figure has become: 2 for twice the time, and for half the rate."""
         worse, better = (self.before, self.after) if self.is_rate else (self.after, self.before)
-        return worse / better if better else math.inf if worse else 1.0
+        if not better:
+            return math.inf if worse else 1.0
+        return worse / better
 
     def is_worse_by_over(self, share: float) -> bool:
         return self.factor > 1 + share and not math.isclose(self.factor, 1 + share)
@@ -56,36 +58,35 @@ class Change(NamedTuple):
 def reasons_not_to_compare(before: _Document, after: _Document, names: tuple[str, str]) -> list[str]:
     """Return the reasons why two runs of the same kind cannot show a regression."""
     runs = zip(names, (before, after), strict=True)
-    found = [f"{name} ended early" for name, document in runs if document.get("interrupted")]
+    reasons = [f"{name} ended early" for name, document in runs if document.get("interrupted")]
     old, new = _conditions(before), _conditions(after)
     for name in old | new:
         first, second = old.get(name), new.get(name)
-        if first != second and not (
-            name == "p99_ms" and None in (first, second)
-        ):  # converted results have no bound
-            found.append(f"{name} differs ({first or 'none'} and {second or 'none'})")
-    if not found and not changes(before, after):
-        found.append("they have no figure in common that could get worse")
-    return found
+        lacks_bound = name == "p99_ms" and None in (first, second)  # converted results have no bound
+        if first != second and not lacks_bound:
+            reasons.append(f"{name} differs ({first or 'none'} and {second or 'none'})")
+    if not reasons and not changes(before, after):
+        reasons.append("they have no figure in common that could get worse")
+    return reasons
 
 
 def _conditions(document: _Document) -> dict[str, object]:
     if document["kind"] == "disk":
         return {}
     flags = document["flags"]
-    found = {name: flags[name] for name in _LOAD_FLAGS if flags.get(name)}
-    found |= {
+    conditions = {name: flags[name] for name in _LOAD_FLAGS if flags.get(name)}
+    conditions |= {
         "TLS": "on" if flags.get("tls") else "off",
         "authentication": "on" if flags.get("user") else "off",
     }
     if flags.get("sync_delay_ms"):
-        found["the delay of LMDB's second sync"] = "off" if flags.get("lmdb_sync_undelayed") else "on"
+        conditions["the delay of LMDB's second sync"] = "off" if flags.get("lmdb_sync_undelayed") else "on"
     if cluster := document.get("cluster"):
-        found |= {
+        conditions |= {
             "the number of members": len(cluster["members"]),
             "the number of proxies": cluster["proxies"],
         }
-    return found | {"the generator's number of cores": document["host"]["cores"]}
+    return conditions | {"the generator's number of cores": document["host"]["cores"]}
 
 
 def changes(before: _Document, after: _Document) -> list[Change]:

@@ -38,17 +38,17 @@ def totals(trials: Sequence[Trial]) -> Totals:
     """Return the writer's errors, latencies and write outcomes over all trials."""
     errors: Counter[str] = Counter()
     findings = Findings()
-    response: list[int] = []
+    response_ns: list[int] = []
     for trial in trials:
         errors.update(trial.errors)
         findings.add(trial.findings)
-        response += trial.response_ns
+        response_ns += trial.response_ns
     timelines = [trial.acknowledged_at for trial in trials if trial.acknowledged_at]
     span_ms = sum(moments[-1] - moments[0] for moments in timelines)
     intervals = sum(len(moments) - 1 for moments in timelines)
     return {
         "ops_per_s": round(1000 * intervals / span_ms, 3) if span_ms else 0.0,
-        "latency_ms": summarize_ns(response),
+        "latency_ms": summarize_ns(response_ns),
         "errors": dict(errors.most_common()),
         "unsent": sum(trial.unsent for trial in trials),
         "acknowledged": findings.acknowledged,
@@ -98,7 +98,8 @@ def spread_text(times: Spread) -> str:
 def tables(document: FailoverDocument, draw: Draw) -> list[tuple[str, str]]:
     """Return the heading and the table, which has a column for each fault, and beside it one for etcd if
     that was measured."""
-    flags, faults = document["flags"], {}
+    flags = document["flags"]
+    faults = {}
     for fault, figures in document["faults"].items():
         faults[display_name(fault)] = figures
         if (etcd := document.get("etcd")) and fault in etcd["faults"]:

@@ -78,13 +78,13 @@ class Probe:
 
     async def run(self) -> None:
         """Write until `stop` is called, then wait for the writes in flight."""
-        clock = trio.current_time()
+        started_at = trio.current_time()
         # Read the wall clock only once, so that a clock jump cannot distort the intervals between writes.
-        epoch = time.time() - clock
+        epoch = time.time() - started_at
         number = 0
         async with trio.open_nursery() as nursery:
             while not self._stopped:
-                due = clock + number / self.rate
+                due = started_at + number / self.rate
                 await trio.sleep_until(due)
                 if self._outstanding >= FAILOVER_OUTSTANDING_MAX:
                     self.unsent.append(due + epoch)

@@ -84,7 +84,7 @@ class Trial:
 @dataclass(slots=True)
 class FailoverRun:
     """The state shared by a series of trials. `with_logs` is True for raftd nodes, whose logs and leader
-    tables can be read."""
+    tables can be read. `source` supplies the random offsets, and `keys` is the prefix of all keys."""
 
     cluster: ClusterUnderTest
     fault: Fault
@@ -102,10 +102,10 @@ class FailoverRun:
         """Run one trial. Raises ClusterFailed if the cluster does not recover."""
         leader, statuses = await self.until_ready()
         old_term = statuses[leader].raftTerm
-        logs = self._logs()
+        logs = self._follow_logs()
         probe = Probe(self.connection, self.rate, b"%b/%d/" % (self.keys, number))
         trial = Trial(number, leader)
-        async with AsyncExitStack() as afterwards, trio.open_nursery() as nursery:
+        async with AsyncExitStack() as cleanup, trio.open_nursery() as nursery:
             nursery.start_soon(probe.run)
             async with self._first_commit_watch(old_term) as watch:
                 await trio.sleep(config.FAILOVER_LEAD_S + self.source.random() * CRASH_SPREAD_S)
@@ -113,12 +113,12 @@ class FailoverRun:
                 self.fault.inject(self.cluster, leader)
                 # Heal only after the last write has ended. A frozen leader that woke up earlier would answer
                 # pending calls, which a vanished machine never does.
-                afterwards.push_async_callback(self._heal, leader)
-                await self._until_recovered(trial, probe, logs, fault_at, old_term)
+                cleanup.push_async_callback(self._heal, leader)
+                await self._wait_until_recovered(trial, probe, logs, fault_at, old_term)
                 change = _read_change(logs, fault_at, leader, old_term)
                 probe.stop()
         first_proxy = self.cluster.record.proxies[0].name if self.cluster.record.proxies else ""
-        _measure(trial, probe, fault_at, change, watch.at, first_proxy)
+        _fill_in_figures(trial, probe, fault_at, change, watch.at, first_proxy)
         trial.findings = await self._verify(probe)
         return trial
 
@@ -127,12 +127,12 @@ class FailoverRun:
         with trio.move_on_after(config.CLUSTER_STOP_S, shield=True):
             await self.fault.heal(self.cluster, leader)
 
-    async def _until_recovered(
+    async def _wait_until_recovered(
         self, trial: Trial, probe: Probe, logs: list[LogFollower], fault_at: float, old_term: int
     ) -> None:
         with trio.move_on_after(config.FAILOVER_TRIAL_S):
             if self.with_logs:
-                await _until_changed(logs, fault_at, trial.leader, old_term)
+                await _wait_for_new_leader(logs, fault_at, trial.leader, old_term)
             await probe.until_served_since(fault_at)
             # Let slower proxies learn the new leader, and let writes settle.
             await trio.sleep(config.FAILOVER_TRAIL_S)
@@ -141,7 +141,7 @@ class FailoverRun:
             f"trial {trial.number}: no new leader is serving {config.FAILOVER_TRIAL_S:g} s after the fault"
         )
 
-    def _logs(self) -> list[LogFollower]:
+    def _follow_logs(self) -> list[LogFollower]:
         if not self.with_logs:
             return []
         return [LogFollower(entry.name, Path(entry.log)) for entry in self.cluster.record.processes]
@@ -197,7 +197,7 @@ class _FirstCommit:
             self.at = time.time()
 
 
-async def _until_changed(logs: list[LogFollower], fault_at: float, leader: str, old_term: int) -> None:
+async def _wait_for_new_leader(logs: list[LogFollower], fault_at: float, leader: str, old_term: int) -> None:
     while True:
         if _read_change(logs, fault_at, leader, old_term) is not None:
             return
@@ -210,7 +210,7 @@ def _read_change(logs: list[LogFollower], fault_at: float, leader: str, old_term
     return change_after((event for log in logs for event in log.events), fault_at, leader, old_term)
 
 
-def _measure(
+def _fill_in_figures(
     trial: Trial,
     probe: Probe,
     fault_at: float,
@@ -220,20 +220,20 @@ def _measure(
 ) -> None:
     """Fill in the trial's figures. `proxy` is the proxy that the writes went through."""
 
-    def since(moment: float | None) -> float | None:
+    def ms_since_fault(moment: float | None) -> float | None:
         return None if moment is None else round((moment - fault_at) * 1000, 3)
 
     writes: list[Write] = probe.writes
     gap = longest_gap(writes, fault_at)
     if gap is not None:
         trial.unavailable = round((gap[1] - gap[0]) * 1000, 3)
-        trial.first_success = since(gap[1])
+        trial.first_success = ms_since_fault(gap[1])
     if change is not None:
-        trial.detected, trial.elected = since(change.detected), since(change.elected)
-        trial.first_success = since(first_success_after(writes, change.elected))
-        trial.table_updated = since(change.tables.get(proxy))
+        trial.detected, trial.elected = ms_since_fault(change.detected), ms_since_fault(change.elected)
+        trial.first_success = ms_since_fault(first_success_after(writes, change.elected))
+        trial.table_updated = ms_since_fault(change.tables.get(proxy))
         trial.table_lag = None if change.table_lag_s is None else round(change.table_lag_s * 1000, 3)
-    trial.first_commit = since(first_commit)
+    trial.first_commit = ms_since_fault(first_commit)
     measure_writes(trial, probe, fault_at)
 
 

@@ -66,9 +66,9 @@ def _check_key(key: str, writes: Sequence[Write], history: Sequence[Version], fi
     if len({version.create_revision for version in history}) > 1:
         problems.append(f"{key}: it was created more than once")
     revisions = {version.value: version.mod_revision for version in history}
-    times = Counter(version.value for version in history)
+    versions_by_value = Counter(version.value for version in history)
     for write in writes:
-        count = times.pop(write.value, 0)
+        count = versions_by_value.pop(write.value, 0)
         name = f"{key}: write {write.value.split()[0].decode()}"
         if count > 1:
             problems.append(f"{name} was applied {count} times")
@@ -88,7 +88,7 @@ def _check_key(key: str, writes: Sequence[Write], history: Sequence[Version], fi
             findings.unknown_done += 1
         else:
             findings.unknown_not_done += 1
-    for value in times:
+    for value in versions_by_value:
         problems.append(f"{key}: holds a value that nobody wrote: {value[:20]!r}")
 
 

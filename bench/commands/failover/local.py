@@ -33,7 +33,7 @@ from bench.trials.outages import failover_figures, report_trial
 from bench.trials.series import run_trials
 from bench.trials.trial import Trial, failover_run
 
-type _Starting = AbstractAsyncContextManager[ClusterUnderTest]
+type _ClusterContext = AbstractAsyncContextManager[ClusterUnderTest]
 """Runs a cluster while it is entered."""
 
 _EQUAL_TIMEOUTS = ("--election-timeout=300", "--heartbeat-interval=50")
@@ -46,13 +46,15 @@ def local(flags: Options) -> Outcome:
     if flags["peer"]:
         refuse("cannot be used with --peer", "cluster_directory", "nodes", "round_trip_ms")
     wanted = SYNONYMS.get(flags["wanted"], flags["wanted"])
-    faults = _faults(wanted, flags)
+    faults = _choose_faults(wanted, flags)
     if flags["cluster_directory"] is None:
         click.echo("Starting a local cluster. To measure a running one, use --observe.", err=True)
     recorded = recorded_flags(flags, wanted, flags["trials"] or config.FAILOVER_LOCAL_TRIALS)
     recorded.update({"seed": flags["seed"], "round_trip_ms": flags["round_trip_ms"]})
     run = _LocalRun(flags, recorded, {fault: [] for fault in faults})
-    disk, failure, host_before = None, None, host()
+    disk = None
+    failure = None
+    host_before = host()
     base = flags["cluster_directory"] or flags["directory"] or Path(tempfile.gettempdir())
     try:
         disk = measure(base)
@@ -66,7 +68,7 @@ def local(flags: Options) -> Outcome:
     return outcome(heading("failover", recorded, disk) | {"host": host_before}, run.trials, failure, peer)
 
 
-def _faults(wanted: str, flags: Options) -> list[FaultName]:
+def _choose_faults(wanted: str, flags: Options) -> list[FaultName]:
     """Return the faults to run; for `all`, those that are possible on this machine. The partition comes
     first, because it moves this process to another network namespace, and existing threads would stay
     behind."""
@@ -117,21 +119,29 @@ class _LocalRun:
         with own_directory(base, "failover") as directory:
             if name == "partition":
                 with network(nodes) as namespaces:  # before Trio starts any thread
-                    starting = booted(namespaces.plan(directory, proxies), namespaces.prefixes)
-                    trio.run(self._run, name, Partition(namespaces), starting, None)
+                    cluster_context = booted(namespaces.plan(directory, proxies), namespaces.prefixes)
+                    trio.run(self._run, name, Partition(namespaces), cluster_context, None)
                 return
-            starting = local_cluster(directory, nodes, proxies, tls=tls, round_trip_ms=flags["round_trip_ms"])
-            starting_etcd = None
+            cluster_context = local_cluster(
+                directory, nodes, proxies, tls=tls, round_trip_ms=flags["round_trip_ms"]
+            )
+            etcd_context = None
             if flags["peer"]:
                 certificates = directory if tls else None
-                starting_etcd = local_etcd(etcd.find(), directory, _EQUAL_TIMEOUTS, certificates=certificates)
-            trio.run(self._run, name, SIGNAL_FAULTS[name], starting, starting_etcd)
+                etcd_context = local_etcd(etcd.find(), directory, _EQUAL_TIMEOUTS, certificates=certificates)
+            trio.run(self._run, name, SIGNAL_FAULTS[name], cluster_context, etcd_context)
 
     async def _run(
-        self, name: FaultName, fault: Fault, starting: _Starting, starting_etcd: _Starting | None
+        self,
+        name: FaultName,
+        fault: Fault,
+        cluster_context: _ClusterContext,
+        etcd_context: _ClusterContext | None,
     ) -> None:
         """Ctrl-C takes effect after the current trial."""
-        flags, count, stop = self.flags, self.recorded["trials"], trio.Event()
+        flags = self.flags
+        trial_count = self.recorded["trials"]
+        stop = trio.Event()
         run_on = partial(
             failover_run, fault=fault, rate=flags["rate"], timeout_s=flags["timeout_s"], seed=flags["seed"]
         )
@@ -141,11 +151,11 @@ class _LocalRun:
                 self.etcd_trials.setdefault(name, []).append(trial)
             else:
                 self.trials[name].append(trial)
-                report_trial(name, trial, count)
+                report_trial(name, trial, trial_count)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stop_at_signal, stop)
-            async with starting as cluster, AsyncExitStack() as stack:
+            async with cluster_context as cluster, AsyncExitStack() as stack:
                 record = cluster.record
                 self.recorded.update(
                     {"nodes": len(record.nodes), "proxies": len(record.proxies), "tls": bool(record.tls)}
@@ -158,10 +168,10 @@ class _LocalRun:
                         "put", cluster.endpoints, total=1, prefix=prefix, tls=record.tls
                     )
                     await stack.enter_async_context(removed_afterwards(probe_workload))
-                if starting_etcd is not None:
-                    peer = await stack.enter_async_context(starting_etcd)
+                if etcd_context is not None:
+                    peer = await stack.enter_async_context(etcd_context)
                     etcd_run = run_on(peer, protocol="etcd", with_logs=False, at_nodes=True)
                     runs["etcd"] = await stack.enter_async_context(etcd_run)
-                await run_trials(runs, count, on_trial, stop=stop)
+                await run_trials(runs, trial_count, on_trial, stop=stop)
             nursery.cancel_scope.cancel()
         self.is_interrupted = stop.is_set()

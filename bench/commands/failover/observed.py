@@ -48,7 +48,8 @@ def observed(flags: Options) -> Outcome:
         finished_trials[fault].append(trial)
         report_trial(fault, trial, trials)
 
-    head, cluster = heading("failover", recorded, None), described(ClusterStatus())
+    head = heading("failover", recorded, None)
+    cluster = described(ClusterStatus())
 
     async def run() -> None:
         final_workload = await choose_prefix(workload, flags["prefix"])

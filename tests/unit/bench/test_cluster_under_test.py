@@ -35,7 +35,7 @@ async def test_a_trial_begins_although_its_leader_answers_only_one_poll(tmp_path
     run = FailoverRun(cluster, mock.Mock(), mock.Mock(), 1.0, False, mock.Mock(), b"keys")
     with (
         mock.patch.object(ClusterUnderTest, "statuses", side_effect=polls),
-        mock.patch.object(FailoverRun, "_logs", side_effect=Begun),
+        mock.patch.object(FailoverRun, "_follow_logs", side_effect=Begun),
         pytest.raises(Begun),
     ):
         await run.trial(0)

@@ -14,7 +14,7 @@ def test_the_report_is_kept_if_the_cluster_does_not_recover(tmp_path, monkeypatc
         raise Blocked("n1 is down")
 
     monkeypatch.setattr(over_ssh._Run, "_confirm", lambda _: None)
-    monkeypatch.setattr(over_ssh._Run, "_until_spare_member", never_healthy)
+    monkeypatch.setattr(over_ssh._Run, "_wait_for_spare_member", never_healthy)
     machines = [SimpleNamespace(name="app", ssh="app")]
     folders = SimpleNamespace(description=SimpleNamespace(machines=machines, of=lambda _: machines))
     connection = SimpleNamespace(call=lambda *_, **__: '{"lost": 1}')
@@ -25,7 +25,7 @@ def test_the_report_is_kept_if_the_cluster_does_not_recover(tmp_path, monkeypatc
 
 
 def test_without_a_terminal_the_faults_need_a_flag(tmp_path, monkeypatch):
-    monkeypatch.setattr(over_ssh._Run, "_until_spare_member", lambda *_: None)
+    monkeypatch.setattr(over_ssh._Run, "_wait_for_spare_member", lambda *_, **__: None)
     folders = SimpleNamespace(description=SimpleNamespace(of=lambda _: [], cluster="c"))
     order = over_ssh.Order(tmp_path, ["failover"], None, ["kill"], 1, False)
     with pytest.raises(over_ssh.Refused, match="or with --yes"):

@@ -9,7 +9,7 @@ from typing import get_args
 import pytest
 from click.testing import CliRunner
 
-from bench.commands.report import _ROWS
+from bench.commands.report import _ROW_BUILDERS
 from bench.live.conditions import Reading, described, machines, resources_in
 from bench.main import main
 from bench.model.cluster import Cluster
@@ -439,7 +439,7 @@ def test_what_a_run_chooses_at_random_is_no_difference(tmp_path):
 
 
 def test_every_kind_of_result_can_be_compared():
-    assert set(_ROWS) == set(_FIGURES) == set(get_args(Kind))
+    assert set(_ROW_BUILDERS) == set(_FIGURES) == set(get_args(Kind))
 
 
 def test_disks_are_compared(tmp_path):
