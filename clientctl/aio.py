@@ -94,7 +94,7 @@ __all__ = [
 ]
 
 
-_opening = PerProcess(threading.RLock)
+_open_close_lock = PerProcess(threading.RLock)
 """Held while a client opens or begins to close, because the event loops of several threads may share it."""
 
 
@@ -133,9 +133,9 @@ def _wrap_watch[**P](
     @documented_as(method, returns="Watch")
     def watch(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> Watch:
         read_filters(kwargs)
-        opened = Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
-        opened._tell(WatchOnTrio.start)  # the thread gets to this before any later operation
-        return opened
+        handle = Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
+        handle._tell(WatchOnTrio.start)  # the thread gets to this before any later operation
+        return handle
 
     return watch
 
@@ -163,7 +163,7 @@ def _current_task() -> object:
     return None
 
 
-def _when_set[T](promise: Promise[T], callback: Callable[[], object]) -> None:
+def _call_when_set[T](promise: Promise[T], callback: Callable[[], object]) -> None:
     """Call `callback` in the running loop once `promise` is set. The callback may be called twice."""
     loop = asyncio.get_running_loop()
 
@@ -174,27 +174,27 @@ def _when_set[T](promise: Promise[T], callback: Callable[[], object]) -> None:
     promise.when_set(schedule)
 
 
-async def _result[T](promise: Promise[T]) -> T:
+async def _wait_for_result[T](promise: Promise[T]) -> T:
     is_set = asyncio.Event()
-    _when_set(promise, is_set.set)
+    _call_when_set(promise, is_set.set)
     await is_set.wait()
     return promise.result()
 
 
-async def _until_closed(closing: list[Promise[None]]) -> None:
+async def _wait_until_closed(promises: list[Promise[None]]) -> None:
     try:
-        for promise in closing:
-            await _result(promise)
+        for promise in promises:
+            await _wait_for_result(promise)
     except asyncio.CancelledError:
         # `asyncio.run` waits for its executor, so the process does not exit before the locks are released.
         with suppress(RuntimeError):  # no thread can be started
-            asyncio.get_running_loop().run_in_executor(None, closing[0].result)
+            asyncio.get_running_loop().run_in_executor(None, promises[0].result)
         raise
 
 
 async def _enter[T](context: HeldContext[T]) -> T:
     try:
-        return await _result(context.enter())
+        return await _wait_for_result(context.enter())
     except BaseException:
         context.abandon()
         raise
@@ -211,16 +211,19 @@ class _Body:
         task = asyncio.current_task()
         assert task is not None, "a coroutine is run by a task"
         self._context = context
-        self._task, self._cancellations = task, task.cancelling()
-        self._is_running, self._is_lost = True, False
+        self._task = task
+        self._earlier_cancellations = task.cancelling()
+        self._is_running = True
+        self._is_lost = False
         self._timer: asyncio.TimerHandle | None = None
         if lease is not None:
-            _when_set(context.ending, self._cancel)
+            _call_when_set(context.ending, self._cancel)
             self._set_timer(lease)
 
     def _cancel(self) -> None:
         # If the handle was dropped, no block would turn the cancellation into `LeaseLost`.
-        if self._is_running and not (self._is_lost or self._context.is_left or self._context.orphan):
+        has_block = not (self._context.is_left or self._context.orphan)
+        if self._is_running and not self._is_lost and has_block:
             self._is_lost = True
             self._task.cancel()
 
@@ -242,16 +245,17 @@ class _Body:
         self._is_running = False
         if self._timer is not None:
             self._timer.cancel()
-        is_only_ours = self._is_lost and self._task.uncancel() <= self._cancellations
-        is_ours = is_only_ours and isinstance(error, asyncio.CancelledError)
+        # `uncancel` withdraws this object's request, and returns the number of requests that remain.
+        is_only_request = self._is_lost and self._task.uncancel() <= self._earlier_cancellations
+        is_own_cancellation = is_only_request and isinstance(error, asyncio.CancelledError)
         try:
-            await _result(self._context.leave())
+            await _wait_for_result(self._context.leave())
         except KeyValueError, ClientClosed:
-            if error is None or is_ours:
+            if error is None or is_own_cancellation:
                 raise
-        if is_ours:  # raise `ClientClosed`, or the cancelled body would seem to have finished
+        if is_own_cancellation:  # raise `ClientClosed`, or the cancelled body would seem to have finished
             self._context.thread.check_open()
-        return is_ours
+        return is_own_cancellation
 
 
 class _Block[T](Deferred[holds.Hold[T]], AsyncGuard):
@@ -296,7 +300,7 @@ class _CacheBlock(Deferred[Callable[[], HeldContext[cache.Cache]]], AsyncGuard):
     async def __aexit__(self, *_: object) -> None:
         try:
             with suppress(ClientClosed):
-                await _result(self._context.leave())
+                await _wait_for_result(self._context.leave())
         finally:
             self._end()
 
@@ -318,7 +322,7 @@ class Client(AsyncOnly):
         plaintext_networks: Sequence[str] = (),
     ) -> None:
         self.endpoints = listed(endpoints)
-        self._make = partial(
+        self._make_trio_client = partial(
             trio_client.Client,
             endpoints,
             timeout=timeout,
@@ -335,11 +339,11 @@ class Client(AsyncOnly):
     def _require_background(self) -> Background:
         if (background := self._background) is not None:
             return background
-        with _opening.get():
+        with _open_close_lock.get():
             if self._background is None:
                 if self._is_closed:
                     raise ClientClosed("this client is closed")
-                self._background = Background(self, self._make)
+                self._background = Background(self, self._make_trio_client)
             return self._background
 
     def __repr__(self) -> str:
@@ -380,13 +384,13 @@ class Client(AsyncOnly):
         return self._require_background().client
 
     async def __aenter__(self) -> Self:
-        with _opening.get():
+        with _open_close_lock.get():
             if self._is_closed:
                 self._background, self._is_closed = None, False
             background = self._require_background()
             self._blocks.begin()
         try:
-            await _result(background.opened)
+            await _wait_for_result(background.opened)
             background.check_open()
         except BaseException:
             await self.__aexit__()
@@ -394,9 +398,9 @@ class Client(AsyncOnly):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        with _opening.get():
+        with _open_close_lock.get():
             closing = self._begin_closing() if self._blocks.end() else []
-        await _until_closed(closing)
+        await _wait_until_closed(closing)
 
     async def close(self) -> None:
         """Close the client, failing any operations that other tasks are waiting for. Idempotent.
@@ -404,10 +408,10 @@ class Client(AsyncOnly):
         A lock that is still held is not released, because its holder may still be working: it becomes `lost`
         immediately, and expires after its `ttl`.
         """
-        await _until_closed(self._begin_closing())
+        await _wait_until_closed(self._begin_closing())
 
     def _begin_closing(self) -> list[Promise[None]]:
-        with _opening.get():
+        with _open_close_lock.get():
             self._is_closed, self._blocks = True, OpenBlocks()
             return [] if self._background is None else self._background.begin_closing()
 
@@ -494,7 +498,7 @@ class Client(AsyncOnly):
     def semaphore(
         self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
     ) -> Semaphore:
-        new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)
+        new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)  # None: no shared lease
         return Semaphore(name_of(name), limit, new_permit, _current_task)
 
     @documented_as(trio_client.Client.queue, returns="Queue")
@@ -611,7 +615,7 @@ class Mutex(MutexHandle, AsyncGuard):
 
         async def release(caller: Caller | None) -> None:
             self._check_release(caller)
-            await _result(self._to_release().leave())
+            await _wait_for_result(self._context_to_release().leave())
 
         return release(self._caller(_current_task()))
 
@@ -656,7 +660,8 @@ class _Handlers:
 
     def __init__(self, handler: Callable[[Job], Awaitable[object]]) -> None:
         self._handler = handler
-        self._loop, self._context = asyncio.get_running_loop(), contextvars.copy_context()
+        self._loop = asyncio.get_running_loop()
+        self._context = contextvars.copy_context()
         self._tasks: dict[Job, asyncio.Task[None]] = {}
 
     def start(self, job: Job, finish: Finish) -> Callable[[], None]:
@@ -748,7 +753,8 @@ class Queue(QueueHandle):
         handlers = _Handlers(handler)
         try:
             await _wait(
-                self._client.thread, partial(self._queue.run_worker, handlers.start, options, self._working)
+                self._client.thread,
+                partial(self._queue.run_worker, handlers.start, options, self._work_waits),
             )
         finally:
             await handlers.close()
@@ -810,15 +816,15 @@ class Watch(WatchHandle):
 class Cache(CacheHandle):
     """A read-only mapping of the keys under a prefix, kept current by a watch."""
 
-    def __init__(self, thread: TrioThread, opened: cache.Cache) -> None:
+    def __init__(self, thread: TrioThread, trio_cache: cache.Cache) -> None:
         self._thread = thread
-        self._opened = opened
+        self._trio_cache = trio_cache
 
     @property
     def on_trio(self) -> cache.Cache:
         if self._thread.is_inherited:
             raise RuntimeError(FORKED_TEXT)
-        return self._opened
+        return self._trio_cache
 
     async def wait(self, revision: int, *, timeout: Duration | None = None) -> cache.Snapshot:
         """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
@@ -826,7 +832,7 @@ class Cache(CacheHandle):
 
         Raises `WaitTimeout` after `timeout` seconds.
         """
-        return await _wait(self._thread, partial(self._opened.wait, revision, timeout=timeout))
+        return await _wait(self._thread, partial(self._trio_cache.wait, revision, timeout=timeout))
 
     @documented_as(cache.Cache.changes, returns="AsyncIterator")
     def changes(self) -> _Iterator[cache.Snapshot]:
@@ -861,13 +867,15 @@ class Election(ElectionHandle):
         terms = Terms(self._first_election.name, lambda task: self._thread.start(task))
         task = asyncio.current_task()
         assert task is not None
-        cancellations = task.cancelling()
+        earlier_cancellations = task.cancelling()
         while True:
             with terms:
                 async with self.campaign(value) as leadership:
                     terms.on_elected(leadership)
                     return await function(leadership)
-            if task.cancelling() > cancellations:  # the function's cleanup has swallowed a cancellation
+            if (
+                task.cancelling() > earlier_cancellations
+            ):  # the function's cleanup has swallowed a cancellation
                 raise asyncio.CancelledError
             await _wait(self._thread, self._election._pause)
 

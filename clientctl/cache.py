@@ -145,14 +145,15 @@ class Cache(CacheView):
         stale_after: Duration,
         seen: Seen | None = None,
     ) -> None:
-        if not (stale_after := seconds_of(stale_after, "stale_after")) > 0:
+        stale_after = seconds_of(stale_after, "stale_after")
+        if not stale_after > 0:
             raise ValueError(f"stale_after must be greater than 0, not {stale_after}")
         self.fallback: Snapshot | None = None
         """Stale contents to start from if no server answers when the cache is entered."""
         self._nursery = nursery
         self._follower = _Follower(client, keys, stale_after, seen or Seen())
         self._blocks = OpenBlocks()
-        self._starting = trio.Lock()
+        self._start_lock = trio.Lock()
         self._finalizer = close_when_dropped(self, self._follower.close)
 
     def __repr__(self) -> str:
@@ -163,7 +164,7 @@ class Cache(CacheView):
             raise ClientClosed(CLOSED_TEXT)
         self._blocks.begin()
         try:
-            async with self._starting:
+            async with self._start_lock:
                 if not self._follower.is_started:
                     await self._follower.start(self._nursery, self.fallback)
         except BaseException:
@@ -216,7 +217,7 @@ class _Changes(Reader[Snapshot]):
     def __init__(self, cache: Cache) -> None:
         super().__init__()
         self._cache = cache
-        self._last: Snapshot | None = None
+        self._last_snapshot: Snapshot | None = None
 
     def __repr__(self) -> str:
         return f"<Changes of {self._cache!r}>"
@@ -224,10 +225,10 @@ class _Changes(Reader[Snapshot]):
     async def _next_item(self) -> Snapshot:
         with self._waits.wait():
             await trio.lowlevel.checkpoint()
-            snapshot = await self._cache._follower.next_snapshot(self._last)
+            snapshot = await self._cache._follower.next_snapshot(self._last_snapshot)
         if snapshot is None:
             raise StopAsyncIteration
-        self._last = snapshot
+        self._last_snapshot = snapshot
         return snapshot
 
 
@@ -246,15 +247,15 @@ class _Follower:
         self._key, self._range_end = keys
         self._name = quoted(b"" if self._key == b"\0" else self._key)
         self._stale_after = stale_after
-        self._now = trio.lowlevel.current_clock().current_time  # callable from other threads
+        self._current_time = trio.lowlevel.current_clock().current_time  # callable from other threads
         self._confirmed_at = -math.inf
         self._pending_confirmation = 0, -math.inf
         """A revision of the cluster, and the time it was requested. Once the cache reaches that revision, it
         is confirmed as of that time."""
         self._snapshot: Snapshot | None = None
         self._changed = trio.Event()
-        self._running = trio.CancelScope()
-        self._watching = trio.CancelScope()
+        self._run_scope = trio.CancelScope()
+        self._watch_scope = trio.CancelScope()
         self._open_watch: Watch | None = None
         self._trusts_progress = False
         """True once the server is known to send no progress notification ahead of its events."""
@@ -277,12 +278,13 @@ class _Follower:
                 await self._load()
             except NotDone as error:
                 self._snapshot, self.error = fallback, error
-        nursery.start_soon(self._run, self._snapshot is not fallback)
+        is_loaded = self._snapshot is not fallback
+        nursery.start_soon(self._run, is_loaded)
         self.is_started = True
 
     def close(self) -> None:
         self.is_closed = True
-        self._running.cancel()
+        self._run_scope.cancel()
         self._changed.set()
 
     def snapshot(self) -> Snapshot:
@@ -294,7 +296,9 @@ class _Follower:
 
     @property
     def is_stale(self) -> bool:
-        return self.is_closed or self._is_forked or self._now() - self._confirmed_at > self._stale_after
+        return (
+            self.is_closed or self._is_forked or self._current_time() - self._confirmed_at > self._stale_after
+        )
 
     @property
     def _is_forked(self) -> bool:
@@ -326,9 +330,9 @@ class _Follower:
 
     async def _run(self, is_loaded: bool) -> None:
         try:
-            with self._running:
+            with self._run_scope:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._follow, is_loaded)
+                    nursery.start_soon(self._follow_changes, is_loaded)
                     while True:
                         await trio.sleep(self._stale_after / 3)
                         await self._confirm_through_outages()
@@ -338,21 +342,21 @@ class _Follower:
             self.close()
 
     async def _load(self) -> None:
-        requested_at = self._now()
+        requested_at = self._current_time()
         pages = [page async for page in self._client.get_pages(self._key, self._range_end)]
         values = {kv.key: kv.value for page in pages for kv in page.kvs}
         self._publish(Snapshot(values, pages[0].header.revision, pages[0].header.cluster_id))
         self._confirmed_at, self.error = requested_at, None
 
-    async def _follow(self, is_loaded: bool) -> None:
+    async def _follow_changes(self, is_loaded: bool) -> None:
         """Apply watch events. Reload if events were compacted or the cluster has another lineage."""
         while True:
             try:
                 if not is_loaded:
                     await self._load()
                     is_loaded = True
-                with trio.CancelScope() as self._watching:
-                    await self._watch()
+                with trio.CancelScope() as self._watch_scope:
+                    await self._apply_events_until_fork()
                 is_loaded = False
             except KeyValueError as error:
                 self.error = error
@@ -360,7 +364,7 @@ class _Follower:
                 is_loaded = is_loaded and not isinstance(error, Compacted)
                 await trio.sleep(CACHE_RETRY_S)
 
-    async def _watch(self) -> None:
+    async def _apply_events_until_fork(self) -> None:
         """Apply events. Return as soon as a response comes from another lineage, as it does after a
         restore."""
         cluster_id = self.snapshot().cluster_id
@@ -380,9 +384,11 @@ class _Follower:
 
     def _apply(self, responses: Sequence[WatchResponse]) -> None:
         snapshot = self.snapshot().after(responses)
-        progress = max((response.header.revision for response in responses if not response.events), default=0)
-        if self._trusts_progress and progress > snapshot.revision:
-            snapshot = snapshot.at(progress)
+        progress_revision = max(
+            (response.header.revision for response in responses if not response.events), default=0
+        )
+        if self._trusts_progress and progress_revision > snapshot.revision:
+            snapshot = snapshot.at(progress_revision)
         if snapshot is not self._snapshot:
             self._publish(snapshot)
 
@@ -409,19 +415,21 @@ class _Follower:
             self.error = None
 
     async def _confirm_by_progress(self) -> bool:
-        """Read the cluster's revision, and return True if the watch soon reaches it."""
+        """Read the cluster's revision, and return True if the watch soon reaches it. Also return True
+        if the reply cannot confirm this snapshot, because a scan would be of no use then."""
         if self._open_watch is None:
             return False
-        requested_at, snapshot = self._now(), self.snapshot()
+        requested_at = self._current_time()
+        snapshot = self.snapshot()
         header = (await self._client.get(self._key, keys_only=True)).header
         if not self._confirm_once_reached(header, snapshot, requested_at):
             return True
         if self.snapshot().revision < header.revision and not self._trusts_progress:
             self._trusts_progress = not await self._client.reports_progress_early()
         for _ in range(CACHE_PROGRESS_REQUESTS):
-            if self.snapshot().revision >= header.revision or not (
-                self._trusts_progress and self._open_watch
-            ):
+            if self.snapshot().revision >= header.revision:
+                break
+            if not self._trusts_progress or not self._open_watch:
                 break
             self._open_watch.subscription.request_own_progress()
             with trio.move_on_after(CACHE_RETRY_S):
@@ -431,15 +439,16 @@ class _Follower:
 
     async def _confirm_by_scan(self) -> None:
         """Let the server compare every key of the prefix with the snapshot's revision."""
-        requested_at, snapshot = self._now(), self.snapshot()
-        changed = await self._client.get(
+        requested_at = self._current_time()
+        snapshot = self.snapshot()
+        reply = await self._client.get(
             self._key, self._range_end, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
         )
         # `count` ignores the filter, so it reveals deletions.
-        is_unchanged = not changed.kvs and changed.count == len(snapshot)
-        is_valid = self._confirm_once_reached(changed.header, snapshot, requested_at)
-        if is_valid and is_unchanged and self.snapshot().revision < changed.header.revision:
-            self._publish(snapshot.at(changed.header.revision))
+        is_unchanged = not reply.kvs and reply.count == len(snapshot)
+        is_valid = self._confirm_once_reached(reply.header, snapshot, requested_at)
+        if is_valid and is_unchanged and self.snapshot().revision < reply.header.revision:
+            self._publish(snapshot.at(reply.header.revision))
 
     def _confirm_once_reached(self, header: ResponseHeader, snapshot: Snapshot, requested_at: float) -> bool:
         """Record that the cache is confirmed as of `requested_at` once it reaches the revision in `header`.
@@ -450,7 +459,7 @@ class _Follower:
         if snapshot.cluster_id != self.snapshot().cluster_id:
             return False  # the cache was reloaded during the read
         if header.revision < snapshot.revision or snapshot.cluster_id != header.cluster_id:
-            self._watching.cancel()
+            self._watch_scope.cancel()
             return False
         self._pending_confirmation = header.revision, requested_at
         self._publish(self.snapshot())

@@ -171,6 +171,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         self._driver = PipelineDriver(self._session_link, self._pipeline, self._session, self._seen)
         # Watches have their own connection, so that a failed call does not interrupt them.
         self._watch_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout, self.race)
+        # For lease renewals, and for other calls that do not use the session.
         self._side_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout, self.race)
         failures = cluster_failures()
         self._watches = WatchStreams(self._watch_link, watch_limits or WatchLimits(), self._seen, failures)
@@ -180,12 +181,12 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         )
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
-        self.queue_entries = QueueEntries(self._open_nursery)
+        self.queue_entries = QueueEntries(self._require_nursery)
         self.update_turns = UpdateTurns(self._timeout)
         self.outages = Outages(self._is_worth_waiting, self._lease_limits, failures)
-        self.held_keys = HeldKeys(self.execute_txn, self._open_nursery, self.outages)
+        self.held_keys = HeldKeys(self.execute_txn, self._require_nursery, self.outages)
         self.revocations = Revocations(
-            self.lease_revoke, self._open_nursery, self._lease_limits, self.outages
+            self.lease_revoke, self._require_nursery, self._lease_limits, self.outages
         )
 
     def __repr__(self) -> str:
@@ -194,7 +195,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     @cached_property
     def job_dispatchers(self) -> JobDispatchers:
         """:meta private:"""
-        return JobDispatchers(self, self._open_nursery)
+        return JobDispatchers(self, self._require_nursery)
 
     @cached_property
     def marker_leases(self) -> MarkerLeases:
@@ -257,7 +258,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         self._lifetime.end()
         self._pipeline.shut(errors.UNAVAILABLE, CLOSED)
 
-    def _open_nursery(self) -> trio.Nursery:
+    def _require_nursery(self) -> trio.Nursery:
         self._lifetime.check()
         return self._nursery
 
@@ -381,8 +382,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         timeout: Duration | None = None,
     ) -> object:
         """Return the value of `key`, or `default` if there is no such key. `consistency` is as in `get`."""
-        found = (await self.get(key, consistency=consistency, timeout=timeout)).kvs
-        return found[0].value if found else default
+        pairs = (await self.get(key, consistency=consistency, timeout=timeout)).kvs
+        return pairs[0].value if pairs else default
 
     async def get_dict(
         self, prefix: Data, *, consistency: Consistency = "linearizable", timeout: Duration | None = None
@@ -391,7 +392,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         keys include the prefix, and are read in pages, as with `get_pages`. The dictionary's keys are bytes,
         and may also be looked up as str."""
         pages = self.get_pages(prefix, prefix=True, consistency=consistency, timeout=timeout)
-        return KeyDict({found.key: found.value async for page in pages for found in page.kvs})
+        return KeyDict({pair.key: pair.value async for page in pages for pair in page.kvs})
 
     async def delete(
         self,
@@ -529,7 +530,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
 
         :meta private:
         """
-        return Cache(self, self._open_nursery(), keys, stale_after, self._seen)
+        return Cache(self, self._require_nursery(), keys, stale_after, self._seen)
 
     # Leases
 
@@ -554,7 +555,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
             raise NotDone(*errors.TIMEOUT)
         requested_at = Moment.now()
         grant = await self.lease_grant(ttl_of(ttl), lease_id=lease_id)
-        async with self._own(grant, requested_at) as lease:
+        async with self._keep_and_revoke(grant, requested_at) as lease:
             yield lease
 
     @asynccontextmanager
@@ -567,7 +568,9 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         :meta private:
         """
         request = LeaseGrantRequest(TTL=ttl_of(ttl), ID=1 + secrets.randbelow(2**63 - 1))
-        requested_at, txn, reply = Moment.now(), txn_for(request.ID), None
+        requested_at = Moment.now()
+        txn = txn_for(request.ID)
+        reply = None
         if self._operations.can_send_with_a_grant(txn) and not self._watches.starting:
             try:
                 grant, reply = await self._operations.grant_with_txn(request, txn, self._deadline(None))
@@ -576,11 +579,11 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
                 raise
         else:
             grant = await self.lease_grant(ttl)
-        async with self._own(grant, requested_at) as lease:
+        async with self._keep_and_revoke(grant, requested_at) as lease:
             yield lease, reply
 
     @asynccontextmanager
-    async def _own(self, grant: LeaseGrantResponse, requested_at: Moment) -> AsyncIterator[Lease]:
+    async def _keep_and_revoke(self, grant: LeaseGrantResponse, requested_at: Moment) -> AsyncIterator[Lease]:
         """Keep a new lease alive while the block runs, and revoke it afterwards."""
         try:
             # The client counts the TTL from the time of the request. If the grant was delayed by an outage,
@@ -604,8 +607,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         now.
         """
         self._lifetime.check()
-        at = trio.current_time() if granted_at is None else granted_at
-        return TrioBlock("keep_lease", partial(self._keeper.kept, lease_id, ttl_of(ttl), at))
+        renewed_at = trio.current_time() if granted_at is None else granted_at
+        return TrioBlock("keep_lease", partial(self._keeper.kept, lease_id, ttl_of(ttl), renewed_at))
 
     @trio_block
     async def register(
@@ -621,7 +624,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         key is free again. When the block ends, the key is deleted unless another registration has it.
         """
         registration = Registration(self, to_bytes(key), to_bytes(value), ttl_of(ttl))
-        async with registration.running(self._open_nursery()):
+        async with registration.running(self._require_nursery()):
             yield registration
 
     # Coordination
@@ -657,7 +660,9 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         All of its users should pass the same `limit`. `ttl`, `timeout` and the keys under `name/` work as in
         `lock`.
         """
-        key, ttl_s, limits = name_of(name), ttl_of(ttl), self._lease_limits
+        key = name_of(name)
+        ttl_s = ttl_of(ttl)
+        limits = self._lease_limits
         return Semaphore(key, limit, partial(locks.Mutex, self, key, ttl_s, None, limits, timeout, limit))
 
     def queue(

@@ -152,7 +152,7 @@ class Observation(Reader[KeyValue]):
         # True while there is no leader. The watch then covers the whole queue instead of the leader's key.
         self._is_vacant = False
         self._replies: deque[RangeResponse] = deque()
-        self._reading = trio.Lock()
+        self._read_lock = trio.Lock()
 
     def __repr__(self) -> str:
         return f"<Observation of the election {quoted(self._election.name)}>"
@@ -163,7 +163,7 @@ class Observation(Reader[KeyValue]):
     async def receive(self) -> RangeResponse:
         """Return the next leader or proclaimed value, with the header of the server's response."""
         with self._waits.wait():
-            async with self._reading:
+            async with self._read_lock:
                 while not self._replies:
                     if self._watch is None:
                         await self._find_leader()
@@ -185,13 +185,15 @@ class Observation(Reader[KeyValue]):
         """Read the current leader and watch its key, or watch the whole queue if there is no leader."""
         reply = await self._client.outages.retry_until_done(self._election.first)
         self._waits.check()  # if `close` was called during the read, a new watch would never be closed
-        start = reply.header.revision + 1
+        start_revision = reply.header.revision + 1
         self._is_vacant = not reply.kvs
         if reply.kvs:
             self._replies.append(RangeResponse(header=reply.header, kvs=reply.kvs))
-            request = watch_request(reply.kvs[0].key, start_revision=start)
+            request = watch_request(reply.kvs[0].key, start_revision=start_revision)
         else:
-            request = watch_request(self._prefix, prefix=True, start_revision=start, filters=["nodelete"])
+            request = watch_request(
+                self._prefix, prefix=True, start_revision=start_revision, filters=["nodelete"]
+            )
         self._watch = self._client.watch_request(request)
 
     async def _follow(self, watch: Watch) -> None:

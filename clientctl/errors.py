@@ -32,7 +32,7 @@ __all__ = [
 ]
 
 # These codes reject the request itself, so a retry would not help.
-_INVALID = frozenset(
+_INVALID_REQUEST_CODES = frozenset(
     {
         errors.INVALID_ARGUMENT,
         errors.NOT_FOUND,
@@ -184,7 +184,8 @@ def error_of_unary_write(status: Status) -> KeyValueError:
     if status.code == errors.RESOURCE_EXHAUSTED and "received message larger than max" in status.text:
         return InvalidRequest(status.code, status.text)  # the server's gRPC layer has refused to read it
     is_not_done = status.known_outcome == Outcome.NOT_DONE or (
-        status.known_outcome is None and (status.code in _INVALID or _rejected_before_execution(status))
+        status.known_outcome is None
+        and (status.code in _INVALID_REQUEST_CODES or _rejected_before_execution(status))
     )
     if is_not_done:
         return not_done_error(status)
@@ -205,7 +206,7 @@ def not_done_error(status: Status) -> NotDone:
     """Like `not_done`, with the reason and the cause of a failed call."""
     if errors.NO_SPACE.matches(status):
         return NoSpace.from_status(status)
-    return (InvalidRequest if status.code in _INVALID else NotDone).from_status(status)
+    return (InvalidRequest if status.code in _INVALID_REQUEST_CODES else NotDone).from_status(status)
 
 
 def _unknown_error(status: Status) -> OutcomeUnknown:

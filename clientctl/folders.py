@@ -97,25 +97,28 @@ async def read_page(
     """Like `folders`, for pages of any size. Without a clock in `now`, it needs no event loop, and counts
     all folders however long that takes."""
     search = _Search(prefix, separator, start)
-    found, began, until = search.found, now(), math.inf
-    while search.cursor is not None and len(found) <= entries_max and now() < until:
-        parts = search.next_ranges()
-        limit = FOLDER_KEYS // len(parts)
-        if len(found) >= FOLDER_KEYS and all(entry.mod_revision for entry in found[-FOLDER_KEYS:]):
+    entries = search.found
+    began_at = now()
+    deadline = math.inf
+    while search.cursor is not None and len(entries) <= entries_max and now() < deadline:
+        ranges = search.next_ranges()
+        limit = FOLDER_KEYS // len(ranges)
+        if len(entries) >= FOLDER_KEYS and all(entry.mod_revision for entry in entries[-FOLDER_KEYS:]):
             # There seems to be no folder to skip, so the rest of a large page is read at once.
-            parts, limit = [(parts[0][0], search.end)], entries_max + 1 - len(found)
-        reads = [range_request(*part, limit=limit, keys_only=True, revision=revision) for part in parts]
+            ranges = [(ranges[0][0], search.end)]
+            limit = entries_max + 1 - len(entries)
+        reads = [range_request(*part, limit=limit, keys_only=True, revision=revision) for part in ranges]
         reply = await client.execute_txn(txn_request((), reads), timeout=timeout)
-        for (_, part_end), read in zip(parts, reply.responses, strict=True):
+        for (_, part_end), read in zip(ranges, reply.responses, strict=True):
             if not search.add_reply(part_end, read.response_range):
                 break
-        if until == math.inf and found:
+        if deadline == math.inf and entries:
             # The first read of a page is the most expensive, so allow time to find more than one entry.
-            until = now() + max(FOLDER_S, now() - began)
-    cursor = search.cursor if len(found) <= entries_max else found[entries_max].name
-    del found[entries_max:]
-    await _count(client, found, revision, timeout, now)
-    return Page(found, cursor)
+            deadline = now() + max(FOLDER_S, now() - began_at)
+    cursor = search.cursor if len(entries) <= entries_max else entries[entries_max].name
+    del entries[entries_max:]
+    await _count_keys(client, entries, revision, timeout, now)
+    return Page(entries, cursor)
 
 
 class _Search:
@@ -128,7 +131,7 @@ class _Search:
         self._separator = separator
         self._previous_cursor = b""
         """The value of `cursor` before the last entry was added."""
-        self._known = 0
+        self._entries_before_read = 0
         """How many entries were found before the last read."""
         self.found: list[Entry] = []
         self.cursor: bytes | None = start or first
@@ -141,9 +144,9 @@ class _Search:
         range.
         """
         cursor = self.cursor or self.end
-        if len(self.found) == self._known:
+        if len(self.found) == self._entries_before_read:
             return [(cursor, self.end)]
-        self._known = len(self.found)
+        self._entries_before_read = len(self.found)
         parts: list[tuple[bytes, bytes]] = []
         for distance in FOLDER_DISTANCES:
             part_end = key_beyond(self._previous_cursor, cursor, distance, self.end)
@@ -180,22 +183,22 @@ class _Search:
             self.cursor = None if beyond == _END else beyond
 
 
-async def _count(
-    client: _Reader, found: list[Entry], revision: int, timeout: Duration | None, now: Callable[[], float]
+async def _count_keys(
+    client: _Reader, entries: list[Entry], revision: int, timeout: Duration | None, now: Callable[[], float]
 ) -> None:
     """Fill in the key count of each folder, until the time budget is spent."""
-    indexes = [index for index, entry in enumerate(found) if not entry.mod_revision]
-    until = now() + FOLDER_S
+    indexes = [index for index, entry in enumerate(entries) if not entry.mod_revision]
+    deadline = now() + FOLDER_S
     # At a past revision, each count may be slow.
     size = 1 if revision else FOLDERS_COUNTED
     for first in range(0, len(indexes), size):
-        if now() > until:
+        if now() > deadline:
             return
-        part = indexes[first : first + size]
-        counting = [
-            range_request(found[index].name, prefix=True, count_only=True, revision=revision)
-            for index in part
+        batch = indexes[first : first + size]
+        requests = [
+            range_request(entries[index].name, prefix=True, count_only=True, revision=revision)
+            for index in batch
         ]
-        reply = await client.execute_txn(txn_request((), counting), timeout=timeout)
-        for index, counted in zip(part, reply.responses, strict=True):
-            found[index] = replace(found[index], count=counted.response_range.count)
+        reply = await client.execute_txn(txn_request((), requests), timeout=timeout)
+        for index, counted in zip(batch, reply.responses, strict=True):
+            entries[index] = replace(entries[index], count=counted.response_range.count)

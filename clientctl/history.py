@@ -8,6 +8,7 @@ History reaches back to the last compaction. Keys with a lease are not reverted 
 are mostly locks, which would come back without their leases, and so be held forever.
 """
 
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
@@ -53,7 +54,7 @@ REVERT_BYTES_MAX: Final = 64 << 20
 
 _COMPACTIONS_MAX = 10
 """How many times a read may be overtaken by a compaction before it fails."""
-_PROGRESS_S = 0.5
+_PROGRESS_INTERVAL_S = 0.5
 """The interval between progress requests. A server ignores them while a watch is catching up."""
 QUIET_S = 0.25
 """How long to wait for more events if the server may report progress too early. etcd sends past events every
@@ -63,6 +64,7 @@ _SPAN_GROWTH = 4
 """`history` reads backwards in spans of revisions, each this many times as long as the last."""
 
 Follow = Callable[[int, int, Callable[[Event], None]], Awaitable[None]]
+"""Calls a function with each event from one revision through another."""
 
 _NESTED_OPERATIONS = TXN_OPERATIONS // 2
 """Operations per nested transaction. Servers add a nested transaction's operations to its parent's when they
@@ -119,19 +121,27 @@ async def history(
         while until > oldest and len(events) < limit:
             # A server scans from a watch's start to the present, so a short remainder is not worth a watch.
             after = until - span if until - oldest > _SPAN_GROWTH * span else oldest
-            newest = deque[Event](maxlen=limit - len(events))
-            await follow(after + 1, until, newest.append)
-            events.extendleft(reversed(newest))
-            until, span = after, span * _SPAN_GROWTH
-        if oldest > 1 and not deletions_only and (missing := limit - len(events)):
+            span_events = deque[Event](maxlen=limit - len(events))
+            await follow(after + 1, until, span_events.append)
+            events.extendleft(reversed(span_events))
+            until = after
+            span = span * _SPAN_GROWTH
+        if oldest > 1 and not deletions_only and (missing_count := limit - len(events)):
             # The versions current at the compaction are all that remains of earlier history.
-            left = await client.get(
-                *(start, end), revision=oldest, sort_by="mod", order="descend", limit=missing, timeout=timeout
+            reply = await client.get(
+                *(start, end),
+                revision=oldest,
+                sort_by="mod",
+                order="descend",
+                limit=missing_count,
+                timeout=timeout,
             )
-            events.extendleft(Event(kv=pair) for pair in left.kvs)
+            events.extendleft(Event(kv=pair) for pair in reply.kvs)
 
     revisions = await replay.run_with(read)
-    changes = [_deleted(event) if event.type == Event.DELETE else _put(event.kv) for event in events]
+    changes = [
+        _delete_change(event) if event.type == Event.DELETE else _put_change(event.kv) for event in events
+    ]
     return History(changes, *revisions)
 
 
@@ -160,7 +170,8 @@ class Replay:
     async def run_with(self, read: Callable[[int, int, Follow], Awaitable[None]]) -> tuple[int, int]:
         """Like `run`, but `read` chooses the events. It gets the oldest revision, the latest, and a function
         that passes on the events from one revision through another."""
-        latest, oldest = await self._check_retained(0), 1
+        latest = await self._check_retained(0)
+        oldest = 1
         quiet_s = QUIET_S if await self.client.reports_progress_early(self.timeout) else 0
         follow = partial(self._follow, quiet_s=quiet_s)
         for _ in range(_COMPACTIONS_MAX):
@@ -208,7 +219,7 @@ class Replay:
             while trio.current_time() < received_at + self.timeout:
                 await trio.sleep(quiet_s)
                 watch.request_progress()
-                with trio.move_on_after(_PROGRESS_S):
+                with trio.move_on_after(_PROGRESS_INTERVAL_S):
                     response = await watch.receive()
                     while response.events:
                         for event in response.events:
@@ -223,11 +234,11 @@ class Replay:
         raise NotDone(errors.DEADLINE_EXCEEDED, f"no answer within {self.timeout:g} s")
 
 
-def _put(pair: KeyValue) -> Change:
+def _put_change(pair: KeyValue) -> Change:
     return Change(pair.mod_revision, pair.key, pair.value, pair.version, pair.lease)
 
 
-def _deleted(event: Event) -> Change:
+def _delete_change(event: Event) -> Change:
     return Change(event.kv.mod_revision, event.kv.key, None)
 
 
@@ -306,15 +317,15 @@ async def reverting_txn(
 ) -> TxnRequest | None:
     """Return the transaction that `take_back` sends, or None if it is already known to fail."""
     # A deleted key has mod revision 0, so comparing revisions alone would not notice a deletion.
-    replaced = [
+    overwritten_keys = [
         difference.key
         for difference in changes.keys
         if difference.past is not None and difference.present is not None
     ]
     conditions = [*_unchanged_conditions(changes)]
     if len(changes.keys) <= _NESTED_OPERATIONS:
-        conditions += [compare(key, "version", ">", 0) for key in replaced]
-    elif not await _all_exist(client, replaced, timeout):
+        conditions += [compare(key, "version", ">", 0) for key in overwritten_keys]
+    elif not await _all_exist(client, overwritten_keys, timeout):
         return None
     operations: list[Operation] = [
         delete_request(difference.key)
@@ -331,10 +342,8 @@ async def reverting_txn(
 async def _all_exist(client: Keys, keys: Sequence[bytes], timeout: Duration | None) -> bool:
     for batch in batched(keys, TXN_OPERATIONS, strict=False):
         reads = txn_request((), [range_request(key, count_only=True) for key in batch])
-        if not all(
-            response.response_range
-            for response in (await client.execute_txn(reads, timeout=timeout)).responses
-        ):
+        reply = await client.execute_txn(reads, timeout=timeout)
+        if not all(response.response_range for response in reply.responses):
             return False
     return True
 
@@ -343,7 +352,7 @@ def _unchanged_conditions(changes: Differences) -> Sequence[Compare]:
     """Return conditions that the keys are unchanged. Many keys are grouped into ranges, which also cover the
     keys in between."""
     names = [difference.key for difference in changes.keys]
-    size = -(-len(names) // _NESTED_OPERATIONS) or 1
+    size = math.ceil(len(names) / _NESTED_OPERATIONS) or 1
     return [
         Compare(
             result=Compare.LESS,

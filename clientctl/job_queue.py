@@ -42,8 +42,10 @@ __all__ = ["Job", "JobInfo", "Queue", "QueueStatus"]
 
 
 def _encoded_id(job_id: object) -> bytes:
-    if not (isinstance(job_id, str) and job_id):
-        raise (ValueError if job_id == "" else TypeError)("id must be a non-empty string")
+    if not isinstance(job_id, str):
+        raise TypeError("id must be a non-empty string")
+    if not job_id:
+        raise ValueError("id must be a non-empty string")
     return job_id.encode()
 
 
@@ -64,7 +66,7 @@ class Queue:
         self._client = client
         self._keys = JobKeys(name)
         self._limits = limits
-        self._working = Waits()
+        self._work_waits = Waits()
         self._first_delay_s = delay_of(retry_delay, "retry_delay")
         self._longest_delay_s = max(self._first_delay_s, delay_of(max_retry_delay, "max_retry_delay"))
 
@@ -86,9 +88,11 @@ class Queue:
         With `unique_for`, such calls add the job only once within that time, even if it finishes in the
         meantime. Only then is it safe to retry a call that raised `OutcomeUnknown`.
         """
-        value, delay_s = to_bytes(value), delay_of(delay, "delay")
+        value = to_bytes(value)
+        delay_s = delay_of(delay, "delay")
         name = b"" if id is None else _encoded_id(id)
-        if (unique_s := delay_of(unique_for, "unique_for")) and id is None:
+        unique_s = delay_of(unique_for, "unique_for")
+        if unique_s and id is None:
             raise ValueError("unique_for must be given together with an id")
         deadline = trio.current_time() + timeout_of(timeout)
 
@@ -114,23 +118,23 @@ class Queue:
     ) -> bytes | None:
         """Return a position if the job is added or is a duplicate, and None after a conflict."""
         client, keys = self._client, self._keys
-        named = await client.execute_range(range_request(keys.names + name), timeout=remaining_s())
-        if name and named.kvs:  # the key of the id remains if someone deleted the job's key directly
-            job = range_request(keys.jobs + named.kvs[0].value, count_only=True)
+        name_reply = await client.execute_range(range_request(keys.names + name), timeout=remaining_s())
+        if name and name_reply.kvs:  # the key of the id remains if someone deleted the job's key directly
+            job = range_request(keys.jobs + name_reply.kvs[0].value, count_only=True)
             if (await client.execute_range(job, timeout=remaining_s())).count:
-                return named.kvs[0].value
-        revision, put_at_ms = named.header.revision, now_ms(named.header.cluster_id)
+                return name_reply.kvs[0].value
+        revision = name_reply.header.revision
+        put_at_ms = now_ms(name_reply.header.cluster_id)
         due_ms = put_at_ms + math.ceil(delay_s * 1000) if delay_s else 0
         position = delayed_position(revision, due_ms) if due_ms else ready_position(revision, put_at_ms)
         lease = await client.marker_leases.get(self.name, unique_s, remaining_s()) if unique_s else 0
-        name_revision = named.kvs[0].mod_revision if named.kvs else 0
+        name_revision = name_reply.kvs[0].mod_revision if name_reply.kvs else 0
         request = keys.put(position, value, Attempts(0, due_ms, name), name_revision, lease)
         reply = await client.execute_txn(request, timeout=remaining_s())
-        if reply.succeeded or (
-            lease and any(marker.lease for marker in reply.responses[0].response_range.kvs)
-        ):
+        if reply.succeeded:
             return position
-        return None
+        is_duplicate = lease and any(marker.lease for marker in reply.responses[0].response_range.kvs)
+        return position if is_duplicate else None
 
     async def length(self, *, timeout: Duration | None = None) -> int:
         """Return the number of unfinished jobs, including those that are delayed or being worked on. Failed
@@ -205,7 +209,7 @@ class Queue:
         failure: Exception | None = None
         async with trio.open_nursery() as handlers:
             try:
-                await self.run_worker(partial(start_on_trio, handlers, handler), options, self._working)
+                await self.run_worker(partial(start_on_trio, handlers, handler), options, self._work_waits)
             except (KeyValueError, trio.ClosedResourceError) as error:
                 failure = error  # raised outside the nursery, which would wrap it in a group
         if failure is not None:
@@ -214,7 +218,7 @@ class Queue:
     def stop(self) -> None:
         """Make `work` on this object take no more jobs, and return once its running jobs have ended. Later
         calls of `work` return at once. This is safe to call from any thread or from a signal handler."""
-        self._working.cancel()
+        self._work_waits.cancel()
 
     async def run_worker(self, start: Start, options: WorkOptions, waits: Waits) -> None:
         """Do the work of `work`, until `waits` is cancelled.
@@ -258,7 +262,8 @@ class Queue:
             claim, lease = await dispatcher.wait(timeout_of(timeout))
         else:
             claim, lease = await self._next_within_attempts(dispatcher, waits, max_attempts)
-        job, is_finished = Job(claim, lease), False
+        job = Job(claim, lease)
+        is_finished = False
         try:
             with lease.guard(), self._client.held_keys.guard(job._claim):
                 yield job
@@ -292,7 +297,8 @@ class Queue:
             await dispatcher.release(claim.unused(), lease, math.inf)
 
     async def _put_back(self, dispatcher: JobDispatcher, claim: Claim, job: Job, max_attempts: float) -> None:
-        outcome, delay_s = claim.outcome, self._retry_delay_s(job)
+        outcome = claim.outcome
+        delay_s = self._retry_delay_s(job)
         if job.is_done:
             outcome = outcome._replace(postponed=outcome.postponed + 1)
         else:

@@ -85,7 +85,7 @@ class Lease:
     def check(self) -> None:
         """Raise `LeaseLost` if the lease is lost."""
         if self.lost:
-            raise self._loss()
+            raise self._loss_error()
 
     @contextmanager
     def guard(self) -> Iterator[None]:
@@ -99,9 +99,9 @@ class Lease:
             finally:
                 del self._blocks[scope]
         if scope.cancelled_caught or not self.remaining_s:
-            raise self._loss()
+            raise self._loss_error()
 
-    def _loss(self) -> LeaseLost:
+    def _loss_error(self) -> LeaseLost:
         return lease_lost(self.id, LeaseGivenUp if self._is_revoked else LeaseLost)
 
     def confirm(self, header: ResponseHeader) -> None:
@@ -188,12 +188,12 @@ class LeaseKeeper:
         self._leases: dict[int, Lease] = {}
         # A heap of (due time, tie-breaker, lease). An entry is stale, and ignored, if its time differs from
         # the lease's `due_at`.
-        self._due = TimerHeap(self._is_active)
-        self._entries = 0
+        self._timers = TimerHeap(self._is_timer_current)
+        self._timers_scheduled = 0
         # The leases with a renewal in flight, oldest first. The holder of such a lease may have left its
         # block since, and `_leases` may even have a new `Lease` with the same id.
-        self._unanswered: dict[int, Lease] = {}
-        self._work = trio.Event()
+        self._unanswered_leases: dict[int, Lease] = {}
+        self._wakeup = trio.Event()
         self._idle = trio.lowlevel.ParkingLot()
         self._suspended_s = suspended_s()
 
@@ -215,7 +215,7 @@ class LeaseKeeper:
                 yield lease
             finally:
                 del self._leases[lease_id]
-                self._due.on_cancelled()
+                self._timers.on_cancelled()
                 if not self._is_renewal_due:
                     self._attempts.abandoned()
                 was_lost = not lease.remaining_s
@@ -241,17 +241,17 @@ class LeaseKeeper:
     async def _keep_renewing(self) -> None:
         while True:
             while not self._leases:
-                self._work = trio.Event()
-                await self._work.wait()
+                self._wakeup = trio.Event()
+                await self._wakeup.wait()
             link = await self._link.get()
             try:
                 error = await self._run_stream(link)
-                refused = self._refused_by(error)
+                refused_leases = self._leases_refused_by(error)
             finally:
                 self._on_stream_lost()
             self._link.failed(link, error)
             if error.code in REFUSALS:
-                for lease in refused:
+                for lease in refused_leases:
                     lease.refused()
                 # Let the holders exit first, so that no more renewals are sent for these leases.
                 await trio.lowlevel.checkpoint()
@@ -274,7 +274,9 @@ class LeaseKeeper:
     def _is_renewal_due(self) -> bool:
         if not self._leases:
             return False
-        return bool(self._unanswered) or (bool(self._due) and self._due.peek()[0] <= trio.current_time())
+        return bool(self._unanswered_leases) or (
+            bool(self._timers) and self._timers.peek()[0] <= trio.current_time()
+        )
 
     def _on_failed(self, error: Status) -> None:
         # Count the failure only if a renewal is due. Otherwise the next connection would get no reply that
@@ -282,11 +284,11 @@ class LeaseKeeper:
         if self._is_renewal_due:
             self._attempts.failed(error.text)
 
-    def _refused_by(self, error: Status) -> list[Lease]:
+    def _leases_refused_by(self, error: Status) -> list[Lease]:
         """Return the leases that a refusal applies to. Servers respond in order, and stop at the first lease
         that the user may not renew."""
-        if errors.PERMISSION_DENIED_ERROR.matches(error) and self._unanswered:
-            first = self._leases.get(next(iter(self._unanswered)))
+        if errors.PERMISSION_DENIED_ERROR.matches(error) and self._unanswered_leases:
+            first = self._leases.get(next(iter(self._unanswered_leases)))
             return [] if first is None else [first]
         return list(self._leases.values())
 
@@ -297,60 +299,62 @@ class LeaseKeeper:
                 link.stream(LEASE["LeaseKeepAlive"], metadata=REQUIRE_HEALTH) as stream,
                 trio.open_nursery() as tasks,
             ):
-                ends: list[Status] = []
+                end_statuses: list[Status] = []
 
                 async def send() -> None:
-                    if (end := await self._send(stream)) is not None:
-                        ends.append(end)
+                    if (end := await self._send_renewals(stream)) is not None:
+                        end_statuses.append(end)
                         tasks.cancel_scope.cancel()
 
                 tasks.start_soon(send)
-                ends.append(await self._receive(stream))
+                end_statuses.append(await self._receive_responses(stream))
                 tasks.cancel_scope.cancel()
-            return ends[0]
+            return end_statuses[0]
         except Status as error:
             return error
 
-    async def _send(self, stream: MessageStream) -> Status | None:
+    async def _send_renewals(self, stream: MessageStream) -> Status | None:
         try:
             while True:
-                self._work = trio.Event()
+                self._wakeup = trio.Event()
                 if not await self._renew_due(stream):
                     return Status(errors.UNAVAILABLE, "the server is not responding to lease keepalives")
-                with trio.CancelScope(deadline=self._due.peek()[0] if self._due else float("inf")):
-                    await self._work.wait()
+                with trio.CancelScope(deadline=self._timers.peek()[0] if self._timers else float("inf")):
+                    await self._wakeup.wait()
         except StreamEnded, Status:
-            # `_receive` fails with the same error, and returns it.
+            # `_receive_responses` fails with the same error, and returns it.
             return None
 
     async def _renew_due(self, stream: MessageStream) -> bool:
         """Send the renewals that are due. False if the last renewal of a lease is still unanswered."""
-        limits, now = self._limits, trio.current_time()
-        sent = 0
-        while self._due and self._due.peek()[0] <= now and sent < limits.renewals_max:
-            _, _, lease = timer = self._due.pop()
-            if not self._is_active(timer):
+        limits = self._limits
+        now = trio.current_time()
+        sent_count = 0
+        while self._timers and self._timers.peek()[0] <= now and sent_count < limits.renewals_max:
+            _, _, lease = timer = self._timers.pop()
+            if not self._is_timer_current(timer):
                 continue
             if not lease.remaining_s:
                 lease.refused()
                 continue
-            if lease.id in self._unanswered:
+            if lease.id in self._unanswered_leases:
                 return False
             lease.sent.append(Moment.at(now))
-            self._unanswered[lease.id] = lease
+            self._unanswered_leases[lease.id] = lease
+            # If the response has not arrived by then, the stream counts as failed.
             lease.due_at = now + min(limits.answer_timeout_s, max(lease.ttl / 3, limits.renewal_pause_min_s))
             self._schedule(lease)
             await stream.send(LeaseKeepAliveRequest(ID=lease.id))
-            sent += 1
+            sent_count += 1
         return True
 
-    async def _receive(self, stream: MessageStream) -> Status:
+    async def _receive_responses(self, stream: MessageStream) -> Status:
         try:
             while True:
                 for response in await stream.receive_all():
                     self._link.served()
                     self._attempts.succeeded()
-                    if (lease := self._unanswered.pop(response.ID, None)) is not None:
+                    if (lease := self._unanswered_leases.pop(response.ID, None)) is not None:
                         lease.renewed(response, self._limits.renewal_pause_min_s)
                         self._schedule(lease)
                 await trio.lowlevel.checkpoint()
@@ -359,19 +363,19 @@ class LeaseKeeper:
         except Status as error:
             return error
 
-    def _is_active(self, timer: tuple[float, int, Lease]) -> bool:
+    def _is_timer_current(self, timer: tuple[float, int, Lease]) -> bool:
         due_at, _, lease = timer
         return self._leases.get(lease.id) is lease and lease.due_at == due_at
 
     def _schedule(self, lease: Lease) -> None:
-        self._entries += 1
-        self._due.push((lease.due_at, self._entries, lease))
-        self._work.set()
+        self._timers_scheduled += 1
+        self._timers.push((lease.due_at, self._timers_scheduled, lease))
+        self._wakeup.set()
 
     def _on_stream_lost(self) -> None:
         """After the stream is lost, schedule unanswered renewals to be resent immediately."""
-        self._due = TimerHeap(self._is_active)
-        self._unanswered.clear()
+        self._timers = TimerHeap(self._is_timer_current)
+        self._unanswered_leases.clear()
         for lease in self._leases.values():
             if lease.sent:
                 lease.sent.clear()

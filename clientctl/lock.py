@@ -121,7 +121,12 @@ class BaseMutex[LeaseT](ABC):
         self._failed_callers: deque[Caller] = deque(maxlen=LOCK_FAILURES_KEPT)
 
     def __repr__(self) -> str:
-        state = "not acquired" if not self.locked() else "lost" if self.lost else "held"
+        if not self.locked():
+            state = "not acquired"
+        elif self.lost:
+            state = "lost"
+        else:
+            state = "held"
         return f"<Mutex {quoted(self.name)}, {state}>"
 
     @property
@@ -129,7 +134,7 @@ class BaseMutex[LeaseT](ABC):
         return f"{'a permit of' if self._is_permit else 'the lock'} {quoted(self.name)}"
 
     @abstractmethod
-    def _current(self) -> Held[LeaseT] | None:
+    def _current_lock(self) -> Held[LeaseT] | None:
         """Return the lock that this object has acquired and not yet released."""
 
     def cancel(self) -> None:
@@ -139,37 +144,37 @@ class BaseMutex[LeaseT](ABC):
 
     def locked(self) -> bool:
         """True from `acquire` until `release` of this object, even if the lock is lost in the meantime."""
-        return self._current() is not None
+        return self._current_lock() is not None
 
     @property
     def lost(self) -> bool:
         """False only while this object holds the lock."""
-        lock = self._current()
+        lock = self._current_lock()
         return lock is None or lock.lost
 
     @property
     def key(self) -> bytes:
         """The holder's key."""
-        return self._acquired().key
+        return self._require_lock().key
 
     @property
     def revision(self) -> int:
         """A fencing token: it increases with each new holder."""
-        return self._acquired().revision
+        return self._require_lock().revision
 
     @property
     def held(self) -> Compare:
         """A condition for `Client.txn` that is true only while the lock is held. It is evaluated by the
         cluster, so using it in an `if` raises TypeError; test `lost` instead."""
-        return self._acquired().held
+        return self._require_lock().held
 
     @property
     def lease(self) -> LeaseT:
         """The lease of the holder's key."""
-        return self._acquired().lease
+        return self._require_lock().lease
 
-    def _acquired(self) -> Held[LeaseT]:
-        if (lock := self._current()) is None:
+    def _require_lock(self) -> Held[LeaseT]:
+        if (lock := self._current_lock()) is None:
             raise RuntimeError(NOT_ACQUIRED)
         return lock
 
@@ -189,7 +194,7 @@ class BaseMutex[LeaseT](ABC):
                 self._failed_callers.append(caller.to_keep())
             raise
         else:
-            self._acquirer = caller and caller.runner
+            self._acquirer = caller.runner if caller else None
             self._failed_callers.clear()
 
     def _check_release(self, caller: Caller | None) -> None:
@@ -243,7 +248,7 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
         self._block: AbstractAsyncContextManager[Lock] | None = None
         self._keeper: _Keeper | None = None
 
-    def _current(self) -> Lock | None:
+    def _current_lock(self) -> Lock | None:
         return self._lock
 
     async def __aenter__(self) -> Lock:

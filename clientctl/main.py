@@ -101,10 +101,10 @@ def _import_lazily() -> None:
 def _postpone_first_collection() -> None:
     """Delay the first garbage collection, which would be wasted time: imports create no garbage, and a short
     command ends before it has created much."""
-    usual = gc.get_threshold()
+    usual_thresholds = gc.get_threshold()
 
     def resume(*_: object) -> None:
-        gc.set_threshold(*usual)
+        gc.set_threshold(*usual_thresholds)
         gc.callbacks.remove(resume)
 
     gc.set_threshold(_OBJECTS_BEFORE_COLLECTING)

@@ -73,7 +73,7 @@ class Mirror:
         self._watch: Watch | None = None
         self._cluster_id = 0
         """The source's lineage, which `next_revision` refers to; 0 until it is known."""
-        self._applying = trio.Lock()
+        self._apply_lock = trio.Lock()
         """Keeps the copying of expired keys from overlapping with the applying of changes."""
 
     def __repr__(self) -> str:
@@ -99,7 +99,7 @@ class Mirror:
                 self._leases = LeaseCopies(source, destination, self._limits, nursery)
                 nursery.start_soon(self._leases.check_source, prefixes.source or b"\0")
                 nursery.start_soon(self._replace_expired, self._leases)
-            async with self._applying:
+            async with self._apply_lock:
                 if not self.next_revision:
                     await self._copy_all_keys()
                 elif self._leases:
@@ -108,7 +108,7 @@ class Mirror:
                     await self._copy_leased_keys(lambda lease: True)
             while True:
                 responses = await source.retry(self._receive)
-                async with self._applying:
+                async with self._apply_lock:
                     await self._apply_events(responses)
 
     # Copying keys
@@ -122,7 +122,7 @@ class Mirror:
                 if not self._keeps_other_keys:
                     await refuse_other_keys(self._source, self._destination, self._prefixes, revision)
             self._cluster_id = page.header.cluster_id
-            await self._apply([self._put(pair)] for pair in page.kvs)
+            await self._apply([self._put_request_for(pair)] for pair in page.kvs)
         self.next_revision = revision + 1
 
     async def _copy_leased_keys(self, is_wanted: Callable[[int], bool]) -> None:
@@ -131,7 +131,9 @@ class Mirror:
         while (page := await self._next_page(pages)) is not None:
             # The watch will bring the newer keys.
             mirrored = (pair for pair in page.kvs if pair.mod_revision < self.next_revision)
-            await self._apply([self._put(pair)] for pair in mirrored if pair.lease and is_wanted(pair.lease))
+            await self._apply(
+                [self._put_request_for(pair)] for pair in mirrored if pair.lease and is_wanted(pair.lease)
+            )
 
     async def _replace_expired(self, leases: LeaseCopies) -> None:
         """Copy keys again whenever their copies have expired before the originals. Runs until cancelled."""
@@ -140,7 +142,7 @@ class Mirror:
             self._say(
                 f"copying the keys of {len(expired):,} leases again: their copies were not renewed in time"
             )
-            async with self._applying:
+            async with self._apply_lock:
                 await self._copy_leased_keys(expired.__contains__)
 
     async def _next_page(self, pages: Pages) -> RangeResponse | None:
@@ -170,7 +172,7 @@ class Mirror:
     async def _apply_events(self, responses: Sequence[WatchResponse]) -> None:
         events = [event for response in responses for event in response.events]
         await self._apply(
-            [self._change(event) for event in same_revision]
+            [self._change_for(event) for event in same_revision]
             for _, same_revision in groupby(events, lambda event: event.kv.mod_revision)
         )
         last = responses[-1]
@@ -188,12 +190,12 @@ class Mirror:
                 await self._writer.write(changes)
             self.count += len(changes)
 
-    def _change(self, event: Event) -> Change:
+    def _change_for(self, event: Event) -> Change:
         if event.type == Event.DELETE:
             return delete_request(self._prefixes.at_destination(event.kv.key))
-        return self._put(event.kv)
+        return self._put_request_for(event.kv)
 
-    def _put(self, pair: KeyValue) -> PutRequest:
+    def _put_request_for(self, pair: KeyValue) -> PutRequest:
         """Return the put of a key's copy. It names the source's lease, which `LeaseCopies` replaces."""
         lease = pair.lease if self._leases else 0
         return put_request(self._prefixes.at_destination(pair.key), pair.value, lease=lease)

@@ -57,13 +57,13 @@ class Registration:
         self._ttl = ttl
         self._last_lease_id = 0
         """The lease with which this registration has last written the key."""
-        self._checked: HeldKey | None = None
+        self._last_seen_key: HeldKey | None = None
         """The version of the key that was last seen, which may be another registration's."""
         self._has_key = False
-        self._writing = trio.Lock()
+        self._write_lock = trio.Lock()
         self._wakeup = trio.Event()
         """Set if the task must look at the key before its next check."""
-        self._running = trio.CancelScope()
+        self._run_scope = trio.CancelScope()
         self._has_ended = trio.Event()
         name = f"the registration of {quoted(key)}"
         self._attempts = Attempts(FailureLog(f"{name} is interrupted", f"{name} is restored"))
@@ -75,19 +75,23 @@ class Registration:
     def is_registered(self) -> bool:
         """False while the key is known to be missing or to belong to a later registration, or may have
         expired."""
-        checked = self._checked
-        return self._has_key and checked is not None and not (checked.is_deleted or checked.lease.has_ended)
+        last_seen = self._last_seen_key
+        return (
+            self._has_key
+            and last_seen is not None
+            and not (last_seen.is_deleted or last_seen.lease.has_ended)
+        )
 
     async def set_value(self, value: Data) -> None:
         """Change the key's value. If the value cannot be stored right now, for example during an outage, it
         is stored as soon as possible. If the server rejects the value, this raises `InvalidRequest` and the
         old value is kept."""
-        if self._running.cancel_called:
+        if self._run_scope.cancel_called:
             raise RuntimeError("this registration has ended with its block")
-        wanted = to_bytes(value)
+        new_value = to_bytes(value)
         # Hold the lock, so that the background task never writes a value that may still be rejected.
-        async with self._writing:
-            previous, self.value = self.value, wanted
+        async with self._write_lock:
+            previous, self.value = self.value, new_value
             try:
                 if not self.lease.has_ended:
                     await self._write(self.lease)
@@ -108,7 +112,7 @@ class Registration:
         try:
             yield self
         finally:
-            self._running.cancel()
+            self._run_scope.cancel()
             with trio.CancelScope(shield=True):  # revoking the lease has its own timeout
                 await self._has_ended.wait()
             with trio.move_on_after(DELETE_WAIT_S, shield=True) as check, suppress(trio.ClosedResourceError):
@@ -118,12 +122,12 @@ class Registration:
 
     async def _run(self, task_status: trio.TaskStatus[None]) -> None:
         try:
-            with self._running, suppress(trio.ClosedResourceError):
+            with self._run_scope, suppress(trio.ClosedResourceError):
                 first_lease = await self._client.outages.retry_transient(self._take_key)
                 try:
                     async with first_lease:
                         task_status.started()
-                        await self._until_changed()
+                        await self._wait_for_change()
                         await self._keep_key()
                 except KeyValueError as error:
                     self._attempts.failed(error.text)
@@ -146,10 +150,11 @@ class Registration:
         """Delete the key if someone overwrote it just before the block ended. Such a put detaches the key
         from this registration's lease, so revoking the lease has not deleted it."""
         try:
-            while (
-                found := (await self._client.get(self.key, keys_only=True)).kvs
-            ) and not _is_registration_lease(found[0].lease):
-                unchanged = compare(self.key, "mod", "=", found[0].mod_revision)
+            while True:
+                pairs = (await self._client.get(self.key, keys_only=True)).kvs
+                if not pairs or _is_registration_lease(pairs[0].lease):
+                    return
+                unchanged = compare(self.key, "mod", "=", pairs[0].mod_revision)
                 if await self._client.txn([unchanged], [delete_request(self.key)]):
                     return
         except KeyValueError as error:
@@ -174,7 +179,7 @@ class Registration:
         """Write the key whenever it differs, until the lease is lost."""
 
         async def write_in_turn() -> None:
-            async with self._writing:
+            async with self._write_lock:
                 try:
                     await self._write(self.lease)
                 except KeyValueError as error:
@@ -189,30 +194,34 @@ class Registration:
         while True:
             self._wakeup = trio.Event()
             await self._client.outages.retry_until_done(write_in_turn)
-            await self._until_changed()
+            await self._wait_for_change()
 
-    async def _until_changed(self) -> None:
-        assert self._checked is not None
-        with suppress(LeaseLost), self._client.held_keys.guard(self._checked):
+    async def _wait_for_change(self) -> None:
+        assert self._last_seen_key is not None
+        with suppress(LeaseLost), self._client.held_keys.guard(self._last_seen_key):
             await self._wakeup.wait()
 
     async def _write(self, lease: Lease) -> None:
         """Give the key this registration's value and lease, unless it belongs to another registration."""
         reply = await self._client.get(self.key)
-        found = reply.kvs[0] if reply.kvs else KeyValue()
-        if _is_registration_lease(found.lease) and found.lease not in (lease.id, self._last_lease_id):
-            self._record_version(lease, found.mod_revision, has_key=False)
+        current = reply.kvs[0] if reply.kvs else KeyValue()
+        if _is_registration_lease(current.lease) and current.lease not in (lease.id, self._last_lease_id):
+            self._record_version(lease, current.mod_revision, has_key=False)
             self._attempts.failed("another registration has taken the key", is_lasting=True)
-        elif (found.lease, found.value) == (lease.id, self.value):
-            self._record_version(lease, found.mod_revision, has_key=True)
+        elif (current.lease, current.value) == (lease.id, self.value):
+            self._record_version(lease, current.mod_revision, has_key=True)
         else:
-            unchanged = compare(self.key, "mod", "=", found.mod_revision)
-            put = await self._client.txn([unchanged], [put_request(self.key, self.value, lease=lease.id)])
+            unchanged = compare(self.key, "mod", "=", current.mod_revision)
+            txn_reply = await self._client.txn(
+                [unchanged], [put_request(self.key, self.value, lease=lease.id)]
+            )
             # After a conflict, no version has this revision, so the next check starts over.
-            self._record_version(lease, put.header.revision if put else -1, has_key=put.succeeded)
+            self._record_version(
+                lease, txn_reply.header.revision if txn_reply else -1, has_key=txn_reply.succeeded
+            )
 
     def _record_version(self, lease: Lease, mod_revision: int, *, has_key: bool) -> None:
-        self._checked = HeldKey(compare(self.key, "mod", "=", mod_revision), lease)
+        self._last_seen_key = HeldKey(compare(self.key, "mod", "=", mod_revision), lease)
         self._has_key = has_key
         if has_key:
             self._last_lease_id, self._stored_value = lease.id, self.value

@@ -87,10 +87,10 @@ def id_of(lease: LeaseId | None) -> int:
     """Return the id of a lease; 0 for none. Raises TypeError."""
     if lease is None or isinstance(lease, int):
         return lease or 0
-    found = getattr(lease, "id", getattr(lease, "ID", lease))
-    if not isinstance(found, SupportsIndex):
+    lease_id = getattr(lease, "id", getattr(lease, "ID", lease))
+    if not isinstance(lease_id, SupportsIndex):
         raise TypeError(f"a lease or its id is needed, not {type(lease).__name__}")
-    return found.__index__()
+    return lease_id.__index__()
 
 
 def put_request(
@@ -138,9 +138,9 @@ def range_request(
         range_end=end,
         limit=limit,
         revision=revision,
-        sort_target=_choice("sort_by", _SORT_TARGETS, sort_by),
-        sort_order=_choice("order", _SORT_ORDERS, order),
-        serializable=_choice("consistency", _SERIALIZABLE, consistency),
+        sort_target=_look_up_choice("sort_by", _SORT_TARGETS, sort_by),
+        sort_order=_look_up_choice("order", _SORT_ORDERS, order),
+        serializable=_look_up_choice("consistency", _SERIALIZABLE, consistency),
         keys_only=keys_only,
         count_only=count_only,
         min_mod_revision=min_mod_revision,
@@ -187,7 +187,7 @@ def watch_request(
         range_end=end,
         start_revision=start_revision,
         prev_kv=prev_kv,
-        filters=[_choice("filters", _FILTERS, name) for name in filters],
+        filters=[_look_up_choice("filters", _FILTERS, name) for name in filters],
         progress_notify=progress_notify,
         fragment=fragment,
     )
@@ -198,22 +198,23 @@ def compare(key: Data, target: CompareTarget, comparison: Comparison, value: int
 
     `value` is a number for every target but "value", which takes bytes or str.
     """
-    result, start = _choice("comparison", _COMPARISONS, comparison), to_bytes(key)
+    result = _look_up_choice("comparison", _COMPARISONS, comparison)
+    key_bytes = to_bytes(key)
     if target == "value":
         if isinstance(value, int):
             raise TypeError("a value is compared with bytes or str")
-        return Compare(result=result, target=Compare.VALUE, key=start, value=to_bytes(value))
+        return Compare(result=result, target=Compare.VALUE, key=key_bytes, value=to_bytes(value))
     if not isinstance(value, int):
         raise TypeError(f"a key's {target} is compared with a number")
     match target:
         case "version":
-            return Compare(result=result, target=Compare.VERSION, key=start, version=value)
+            return Compare(result=result, target=Compare.VERSION, key=key_bytes, version=value)
         case "create":
-            return Compare(result=result, target=Compare.CREATE, key=start, create_revision=value)
+            return Compare(result=result, target=Compare.CREATE, key=key_bytes, create_revision=value)
         case "mod":
-            return Compare(result=result, target=Compare.MOD, key=start, mod_revision=value)
+            return Compare(result=result, target=Compare.MOD, key=key_bytes, mod_revision=value)
         case "lease":
-            return Compare(result=result, target=Compare.LEASE, key=start, lease=value)
+            return Compare(result=result, target=Compare.LEASE, key=key_bytes, lease=value)
         case _:
             raise ValueError(f"target: {target!r} is none of version, create, mod, value, lease")
 
@@ -232,16 +233,16 @@ def txn_request(
     )
 
 
-def check_nesting(request: TxnRequest, above: int = 0) -> None:
-    """Raise ValueError if transactions are nested too deeply. `above` is the depth of `request` itself."""
-    if above > TXN_NESTING_MAX:
+def check_nesting(request: TxnRequest, depth: int = 0) -> None:
+    """Raise ValueError if transactions are nested too deeply. `depth` is the depth of `request` itself."""
+    if depth > TXN_NESTING_MAX:
         raise ValueError(f"more than {TXN_NESTING_MAX} levels of nested transactions")
     for operation in (*request.success, *request.failure):
         if operation.WhichOneof("request") == "request_txn":
-            check_nesting(operation.request_txn, above + 1)
+            check_nesting(operation.request_txn, depth + 1)
 
 
-def _choice[Value](name: str, values: Mapping[str, Value], choice: str) -> Value:
+def _look_up_choice[Value](name: str, values: Mapping[str, Value], choice: str) -> Value:
     if choice not in values:
         raise ValueError(f"{name}: {choice!r} is none of {', '.join(values)}")
     return values[choice]

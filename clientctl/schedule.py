@@ -96,11 +96,11 @@ class Schedule(Reader[Tick]):
         self._skip_missed = skip_missed
         self._has_connected = False
         # The last tick that this worker knows to be claimed, and the cluster that said so.
-        self._claimed: datetime | None = None
+        self._last_claimed_tick: datetime | None = None
         self._cluster_id = 0
-        self._interrupted: deque[_Claim] = deque()
+        self._interrupted_claims: deque[_Claim] = deque()
         self._clock = _Clock()
-        weakref.finalize(self, _warn_of_lost_ticks, key, self._interrupted)
+        weakref.finalize(self, _warn_of_lost_ticks, key, self._interrupted_claims)
 
     def __repr__(self) -> str:
         return f"<Schedule {quoted(self._key)}, {self._times}>"
@@ -108,20 +108,26 @@ class Schedule(Reader[Tick]):
     async def _next_item(self) -> Tick:
         while True:
             with self._waits.wait():
-                claim = self._interrupted.popleft() if self._interrupted else await self._next_claim()
+                claim = (
+                    self._interrupted_claims.popleft()
+                    if self._interrupted_claims
+                    else await self._wait_for_next_claim()
+                )
             self._waits.check()
             try:
                 # No other worker will get a claimed tick, so closing waits briefly for the reply.
                 with self._waits.wait(grace_s=self._limits.release_timeout_s):
-                    revision = await self._client.outages.retry_until_done(partial(self._attempt, claim))
+                    revision = await self._client.outages.retry_until_done(
+                        partial(self._attempt_claim, claim)
+                    )
             except trio.Cancelled, KeyboardInterrupt, WaitCancelled:
                 claim.is_uncertain = True
-                self._interrupted.append(claim)
+                self._interrupted_claims.append(claim)
                 if self._is_closed:
-                    _warn_of_lost_ticks(self._key, self._interrupted)
+                    _warn_of_lost_ticks(self._key, self._interrupted_claims)
                 raise
             if revision:
-                self._claimed = claim.due
+                self._last_claimed_tick = claim.due
                 self._log_skipped(claim)
                 due = claim.due.astimezone(self._times.timezone)
                 return Tick(due, revision, compare(self._key, "mod", "=", revision))
@@ -135,13 +141,13 @@ class Schedule(Reader[Tick]):
 
     def close(self) -> None:
         super().close()
-        _warn_of_lost_ticks(self._key, self._interrupted)
+        _warn_of_lost_ticks(self._key, self._interrupted_claims)
 
     def warn_of(self, ticks: deque[Tick]) -> None:
         """Discard ticks that were claimed, but that their worker never came for, and report them."""
         _warn_of_lost_ticks(self._key, ticks)
 
-    async def _next_claim(self) -> _Claim:
+    async def _wait_for_next_claim(self) -> _Claim:
         """Wait until a tick is due."""
         if not self._has_connected:  # a wrong endpoint must not go unnoticed
             await self._client.outages.retry_transient(partial(self._client.get, self._key))
@@ -165,18 +171,19 @@ class Schedule(Reader[Tick]):
         """Return the schedule's key, once it holds a tick from which this worker can resume."""
         while True:
             reply = await self._client.get(self._key)
-            last, cluster_id = reply.kvs[0] if reply.kvs else None, reply.header.cluster_id
+            last = reply.kvs[0] if reply.kvs else None
+            cluster_id = reply.header.cluster_id
             if last is None:
                 await self._reset(0, self._starting_time(cluster_id))
             elif (corrected := self._correction_of(last, cluster_id)) is not None:
                 await self._reset(last.mod_revision, corrected)
             else:
-                self._claimed, self._cluster_id = self._time_of(last), cluster_id
+                self._last_claimed_tick, self._cluster_id = self._time_of(last), cluster_id
                 return last
 
     def _starting_time(self, cluster_id: int) -> datetime:
         """Return the time from which a new or changed schedule counts, so that its past ticks never run."""
-        is_first_step = self._claimed is None
+        is_first_step = self._last_claimed_tick is None
         return self._clock.without_new_skips(cluster_id) if is_first_step else self._clock.now(cluster_id)
 
     def _correction_of(self, last: KeyValue, cluster_id: int) -> datetime | None:
@@ -185,10 +192,14 @@ class Schedule(Reader[Tick]):
         stored = self._time_of(last)
         # A worker adopts the key only when it starts. Otherwise two workers with different schedules under
         # the same name would keep resetting each other.
-        if self._claimed is None and self._describes_other_schedule(last):
+        if self._last_claimed_tick is None and self._describes_other_schedule(last):
             return max(self._starting_time(cluster_id), stored)
-        if self._claimed and stored < self._claimed and differ(self._cluster_id, cluster_id):
-            return self._claimed
+        if (
+            self._last_claimed_tick
+            and stored < self._last_claimed_tick
+            and differ(self._cluster_id, cluster_id)
+        ):
+            return self._last_claimed_tick
         return None
 
     async def _reset(self, mod_revision: int, time: datetime) -> None:
@@ -199,15 +210,16 @@ class Schedule(Reader[Tick]):
     def _value_of(self, due: datetime) -> bytes:
         return f"{due.isoformat()} {secrets.token_hex(8)} {self._times}".encode()
 
-    def _describes_other_schedule(self, claim: KeyValue) -> bool:
+    def _describes_other_schedule(self, pair: KeyValue) -> bool:
         """True if the claim describes another schedule. A claim in the older format "TIME CLAIM" describes no
         schedule, and counts as this one's."""
-        return claim.value.split(b" ", 2)[2:] not in ([], [str(self._times).encode()])
+        description = pair.value.split(b" ", 2)[2:]
+        return bool(description) and description != [str(self._times).encode()]
 
-    def _time_of(self, claim: KeyValue) -> datetime:
+    def _time_of(self, pair: KeyValue) -> datetime:
         try:
             # Other data, such as the number 20240101, must not be mistaken for a time.
-            day, time = claim.value.partition(b" ")[0].decode().split("T")
+            day, time = pair.value.partition(b" ")[0].decode().split("T")
             moment = datetime.fromisoformat(f"{day}T{time}")
         except ValueError:
             raise ValueError(
@@ -215,7 +227,7 @@ class Schedule(Reader[Tick]):
             ) from None
         return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
-    async def _attempt(self, claim: _Claim) -> int:
+    async def _attempt_claim(self, claim: _Claim) -> int:
         """Return the revision of this worker's claim, or 0 if another worker was first."""
         # Check with a read whether the earlier write has succeeded, before writing again. Otherwise a caller
         # who cancels each wait sooner than a write completes would never get its tick.
@@ -235,15 +247,16 @@ class Schedule(Reader[Tick]):
         """Return the revision at which a claim succeeded, or 0 if it did not. Later claims may have
         overwritten it since."""
         reply = await self._client.get(self._key)
-        found, start = list(reply.kvs), claim.last.mod_revision + 1
-        has_changed = (found[0].mod_revision if found else reply.header.revision) >= start
-        is_foreign = not found or found[0].value != claim.value
+        pairs = list(reply.kvs)
+        start_revision = claim.last.mod_revision + 1
+        has_changed = (pairs[0].mod_revision if pairs else reply.header.revision) >= start_revision
+        is_foreign = not pairs or pairs[0].value != claim.value
         # In a restored cluster, the watch might wait for a write that nobody makes.
         if has_changed and is_foreign and not differ(claim.cluster_id, reply.header.cluster_id):
             with suppress(Compacted):
-                async with self._client.watch(self._key, start_revision=start) as events:
-                    found = [(await anext(events)).kv]
-        return found[0].mod_revision if found and found[0].value == claim.value else 0
+                async with self._client.watch(self._key, start_revision=start_revision) as events:
+                    pairs = [(await anext(events)).kv]
+        return pairs[0].mod_revision if pairs and pairs[0].value == claim.value else 0
 
 
 def _warn_of_lost_ticks[Lost: (Tick, _Claim)](key: bytes, ticks: deque[Lost]) -> None:

@@ -58,9 +58,9 @@ class BaseSemaphore[Lease_co, Permit: BaseMutex[Any]](BaseMutex[Lease_co]):
         permit._is_permit, permit._waits.parent = True, self._waits
         return permit
 
-    def _current(self) -> Held[Lease_co] | None:
+    def _current_lock(self) -> Held[Lease_co] | None:
         permits = self._permits(Caller.of_method(self._runner()))
-        return next((permit._current() for permit in permits if permit.locked()), None)
+        return next((permit._current_lock() for permit in permits if permit.locked()), None)
 
     def _permits(self, caller: Caller) -> list[Permit]:
         """Return the permits that may belong to `caller`, the best match first. If this object has only ever

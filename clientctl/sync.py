@@ -148,11 +148,11 @@ class _Iterator[R](IteratorHandle[R], Generator[R]):
         raise error
 
 
-def _as_async[T](make: Callable[[], T]) -> Callable[[], Awaitable[T]]:
-    """Return an async function that calls `make`."""
+def _as_async[T](function: Callable[[], T]) -> Callable[[], Awaitable[T]]:
+    """Return an async function that calls `function`."""
 
     async def call() -> T:
-        return make()
+        return function()
 
     return call
 
@@ -185,7 +185,8 @@ class _Block[T](Deferred[holds.Hold[T]], Guard):
 
     def __enter__(self) -> T:
         self._begin()
-        hold, context = self._source, None
+        hold = self._source
+        context = None
         try:
             context = self._context = hold.new_context()
             on_trio = _enter(context, self, hold.what, is_statement=is_with_statement())
@@ -224,7 +225,7 @@ class Client:
         password: str = "",
         plaintext_networks: Sequence[str] = (),
     ) -> None:
-        make = partial(
+        make_trio_client = partial(
             trio_client.Client,
             endpoints,
             timeout=timeout,
@@ -235,7 +236,7 @@ class Client:
             plaintext_networks=plaintext_networks,
         )
         self._blocks = OpenBlocks()
-        self._background = Background(self, make)
+        self._background = Background(self, make_trio_client)
         try:
             self.endpoints = self.on_trio.endpoints
         except BaseException:
@@ -379,7 +380,7 @@ class Client:
     def semaphore(
         self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
     ) -> Semaphore:
-        new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)
+        new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)  # None: no shared lease
         return Semaphore(name_of(name), limit, new_permit, threading.get_ident)
 
     @documented_as(trio_client.Client.queue, returns="Queue")
@@ -474,9 +475,8 @@ class Mutex(MutexHandle, Guard):
         context = self._new_context(self._wait_s(blocking, timeout))
         try:
             with self._recording_attempt(self._caller(threading.get_ident())):
-                self._record_acquisition(
-                    context, _enter(context, self, self._description, is_statement=False)
-                )
+                on_trio = _enter(context, self, self._description, is_statement=False)
+                self._record_acquisition(context, on_trio)
             return True
         except WaitTimeout:
             context.abandon()
@@ -490,7 +490,7 @@ class Mutex(MutexHandle, Guard):
         acquired."""
         # The thread does not identify the caller, because a thread pool reuses threads for different callers.
         self._check_release(self._caller(None))
-        _leave(self._to_release())
+        _leave(self._context_to_release())
 
 
 class Semaphore(BaseSemaphore[Lease, Mutex], Guard):
@@ -578,7 +578,7 @@ class Queue(QueueHandle):
             finished(handler, context.copy().run(handler, job))
 
         start = partial(start_on_thread, handle)
-        self._client.thread.wait(partial(self._queue.run_worker, start, options, self._working))
+        self._client.thread.wait(partial(self._queue.run_worker, start, options, self._work_waits))
 
     @documented_as(job_queue.Queue.take)
     def take(self, *, timeout: Duration | None = None) -> _Block[Job]:
@@ -674,13 +674,14 @@ class Cache(CacheHandle):
     def _start(
         reference: weakref.ref[Cache], prefix: Data, stale_after: Duration
     ) -> HeldContext[cache.Cache]:
+        """Create and load this process's cache. Return the context that keeps it current."""
         handle = reference()
         assert handle is not None, "only its own methods call this"
-        on_trio, inherited = handle._client.on_trio, handle._latest
+        trio_side, parent_cache = handle._client.on_trio, handle._latest
 
         def make() -> cache.Cache:
-            new_cache = on_trio.cache(prefix, stale_after=stale_after)
-            new_cache.fallback = None if inherited is None else inherited.snapshot()
+            new_cache = trio_side.cache(prefix, stale_after=stale_after)
+            new_cache.fallback = None if parent_cache is None else parent_cache.snapshot()
             return new_cache
 
         context = HeldContext(handle._client.thread, make)
@@ -706,7 +707,7 @@ class Cache(CacheHandle):
     @property
     def on_trio(self) -> cache.Cache:
         if not self._is_closed:
-            self._context.get()
+            self._context.get()  # in a forked child, the first call creates the child's own cache
         assert self._latest is not None
         return self._latest
 

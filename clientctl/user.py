@@ -46,7 +46,7 @@ class User:
     def __init__(self, name: str, password: str) -> None:
         self._request = AuthenticateRequest(name=name, password=password)
         self._token: Mapping[str, str] | None = None
-        self._signing_in = trio.Lock()
+        self._sign_in_lock = trio.Lock()
         self.placeholder: Mapping[str, str] = _PLACEHOLDER
         """The metadata to send while authentication is disabled."""
         self._is_placeholder_refused = False
@@ -82,7 +82,7 @@ class User:
 
         The metadata is empty if authentication is disabled.
         """
-        async with self._signing_in:
+        async with self._sign_in_lock:
             if self._token is None:
                 try:
                     self._token = {"token": (await authenticate(self._request)).token}
@@ -91,12 +91,14 @@ class User:
                     if error.text != errors.AUTH_NOT_ENABLED.text:
                         raise
                     # etcd 3.4 rejects unknown tokens even while authentication is disabled.
-                    self._token, self.placeholder = {}, {} if self._is_placeholder_refused else _PLACEHOLDER
+                    self._token = {}
+                    self.placeholder = {} if self._is_placeholder_refused else _PLACEHOLDER
             return self._token
 
     def refused(self, token: Mapping[str, str]) -> None:
         """Discard metadata that the server has rejected."""
-        self._is_placeholder_refused |= not token and self._token is token
+        if not token and self._token is token:  # the placeholder was sent in place of this empty token
+            self._is_placeholder_refused = True
         self.forget(token)
 
     def forget(self, token: Mapping[str, str]) -> None:
@@ -116,11 +118,11 @@ def _as_retryable(status: Status) -> Status:
 
 
 class _UserStream:
-    """Wraps a stream, and calls `ended` with the status when the server ends it."""
+    """Wraps a stream, and calls `on_ended` with the status when the server ends it."""
 
-    def __init__(self, stream: MessageStream, ended: Callable[[Status | None], None]) -> None:
+    def __init__(self, stream: MessageStream, on_ended: Callable[[Status | None], None]) -> None:
         self._stream = stream
-        self._ended = ended
+        self._on_ended = on_ended
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
@@ -137,10 +139,10 @@ class _UserStream:
         try:
             return await receiving
         except StreamEnded:
-            self._ended(None)
+            self._on_ended(None)
             raise
         except Status as status:
-            self._ended(status)
+            self._on_ended(status)
             raise _as_retryable(status) from status
 
 
@@ -163,21 +165,23 @@ class _UserLink(WrappedLink):
         """Like `Link.unary`, but retries with a new token if the token is rejected."""
         if isinstance(request, AuthenticateRequest):
             return await self.wrapped.unary(
-                method, request, timeout=timeout, metadata=self._for_sign_in(metadata)
+                method, request, timeout=timeout, metadata=self._metadata_for_sign_in(metadata)
             )
         for _ in range(_TOKEN_ATTEMPTS - 1):
-            token = await self._token(metadata)
+            token = await self._get_token(metadata)
             try:
-                return await self._unary(method, request, timeout, metadata, token)
+                return await self._unary_with_token(method, request, timeout, metadata, token)
             except Status as status:
                 if not _needs_token(status):
                     raise
                 self._discard(token, status)
-            if await self._token(metadata):
+            if await self._get_token(metadata):
                 break
-        return await self._unary(method, request, timeout, metadata, await self._token(metadata))
+        return await self._unary_with_token(
+            method, request, timeout, metadata, await self._get_token(metadata)
+        )
 
-    async def _unary(
+    async def _unary_with_token(
         self,
         method: MethodDescriptor,
         request: Any,
@@ -193,9 +197,9 @@ class _UserLink(WrappedLink):
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
     ) -> AsyncIterator[MessageStream]:
         """Like `Link.stream`. If the token is rejected, the next stream logs in again."""
-        token = await self._token(metadata)
+        token = await self._get_token(metadata)
 
-        def ended(status: Status | None) -> None:
+        def on_ended(status: Status | None) -> None:
             if status is not None and _needs_token(status):
                 self._discard(token, status)
             elif not token:  # authentication may have been enabled meanwhile
@@ -204,9 +208,9 @@ class _UserLink(WrappedLink):
         merged = {**(metadata or {}), **(token or self._user.placeholder)}
         try:
             async with self.wrapped.stream(method, request, metadata=merged) as stream:
-                yield cast("MessageStream", _UserStream(stream, ended))
+                yield cast("MessageStream", _UserStream(stream, on_ended))
         except Status as status:
-            ended(status)
+            on_ended(status)
             raise _as_retryable(status) from status
 
     def _discard(self, token: Mapping[str, str], refusal: Status) -> None:
@@ -218,12 +222,12 @@ class _UserLink(WrappedLink):
             # disabled. Otherwise later streams would stay anonymous.
             self._user.forget(token)
 
-    def _for_sign_in(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
+    def _metadata_for_sign_in(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
         """Return the metadata for the login that precedes a call with this `metadata`."""
         is_last_resort = metadata is not None and metadata.get(HAS_OTHER_ENDPOINTS) == "false"
         return None if is_last_resort else self._sign_in_metadata
 
-    async def _token(self, metadata: Mapping[str, str] | None) -> Mapping[str, str]:
+    async def _get_token(self, metadata: Mapping[str, str] | None) -> Mapping[str, str]:
         return await self._user.metadata(partial(self._authenticate, metadata))
 
     async def _authenticate(self, metadata: Mapping[str, str] | None, request: AuthenticateRequest) -> Any:
@@ -231,5 +235,5 @@ class _UserLink(WrappedLink):
             await self.wrapped.connect()
             self._user.has_reached_server = True
         return await self.wrapped.unary(
-            AUTH["Authenticate"], request, timeout=SIGN_IN_S, metadata=self._for_sign_in(metadata)
+            AUTH["Authenticate"], request, timeout=SIGN_IN_S, metadata=self._metadata_for_sign_in(metadata)
         )

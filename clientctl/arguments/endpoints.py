@@ -123,24 +123,24 @@ class EndpointSelector:
         self._limits = limits
         self._jitter = jitter
         self._position = 0
-        self._failures = 0
-        self._hints = 0
+        self._failure_count = 0
+        self._redirect_count = 0
         self._backoff_s = 0.0
         self.current = self._addresses[0]
 
     @property
     def has_tried_all(self) -> bool:
         """True if all other endpoints have failed since a call was last served."""
-        return self._failures >= len(self._addresses) - 1
+        return self._failure_count >= len(self._addresses) - 1
 
     @property
     def failed_rounds(self) -> int:
         """How often all endpoints have failed since a call was last served."""
-        return self._failures // len(self._addresses)
+        return self._failure_count // len(self._addresses)
 
     def on_served(self) -> None:
         """Reset the backoff, because the current connection has served a call."""
-        self._failures = self._hints = 0
+        self._failure_count = self._redirect_count = 0
         self._backoff_s = 0.0
 
     def on_failure(self) -> float:
@@ -148,14 +148,13 @@ class EndpointSelector:
 
         Backs off only after all endpoints have failed in turn.
         """
-        self._failures += 1
+        self._failure_count += 1
         self._position = (self._position + 1) % len(self._addresses)
-        if (
-            self._addresses[self._position] == self.current
-        ):  # a redirect led to this endpoint, which just failed
+        # A redirect may have led to the next endpoint, which has then just failed.
+        if self._addresses[self._position] == self.current:
             self._position = (self._position + 1) % len(self._addresses)
         self.current = self._addresses[self._position]
-        if self._failures % len(self._addresses):
+        if self._failure_count % len(self._addresses):
             return 0.0
         return self._backoff()
 
@@ -163,12 +162,13 @@ class EndpointSelector:
         """Follow a redirect to the leader. `client_urls` are the leader's URLs, or empty if the node knows no
         leader."""
         address = self.address_among(client_urls)
-        self._hints += address is not None
-        if address is None or self._hints > self._limits.leader_hints_max:
+        if address is not None:
+            self._redirect_count += 1
+        if address is None or self._redirect_count > self._limits.leader_hints_max:
             return self.on_failure()
         self.current = address
         # Two nodes may redirect to each other for a while, so back off.
-        return 0.0 if self._hints <= 2 else self._backoff()
+        return 0.0 if self._redirect_count <= 2 else self._backoff()
 
     def address_among(self, client_urls: Sequence[str]) -> str | None:
         """Return the address at which to dial a member with these URLs, or None if none is usable."""

@@ -32,10 +32,11 @@ def name_and_password(user: str, password: str) -> tuple[str, str | None]:
 
     The password is None if it must be asked for, and empty for `NAME:`, who is identified by certificate.
     """
-    name, separator, attached = user.partition(":")
+    name, separator, attached_password = user.partition(":")
     if password:
-        return name if attached in ("", password) else user, password
-    return name, attached if separator else None
+        has_colon_in_name = attached_password not in ("", password)
+        return (user if has_colon_in_name else name), password
+    return name, attached_password if separator else None
 
 
 def variable_of(name: str) -> str:
@@ -66,14 +67,14 @@ def installed_settings() -> dict[str, Any]:
 
 def variables_of(name: str) -> list[str]:
     """Return a flag's environment variables, in order of precedence."""
-    own = [f"CLIENTCTL_{name.upper()}"]
+    own_variables = [f"CLIENTCTL_{name.upper()}"]
     if name == "config_file":
-        return own
+        return own_variables
     if name == "timeout":
-        return [*own, "CLIENTCTL_COMMAND_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
+        return [*own_variables, "CLIENTCTL_COMMAND_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
     if name == "plaintext_networks":  # one variable then suffices for a container and its health check
-        return [*own, "RAFTD_PLAINTEXT_NETWORKS"]
-    return [*own, f"ETCDCTL_{name.upper()}"]
+        return [*own_variables, "RAFTD_PLAINTEXT_NETWORKS"]
+    return [*own_variables, f"ETCDCTL_{name.upper()}"]
 
 
 def parse_interval(text: str) -> float:
@@ -170,7 +171,8 @@ def read_config_file(path: str) -> dict[str, Any]:
     settings: dict[str, Any] = {}
     for key, entry in table.items():
         name = key.replace("-", "_")
-        name = "timeout" if name == "command_timeout" else name
+        if name == "command_timeout":
+            name = "timeout"
         if name not in FLAGS or name == "config_file":
             raise ValueError(f"{path}: unknown setting {key!r}")
         if name in settings:
@@ -194,7 +196,8 @@ _WARNED_OF: Final[set[tuple[str, str]]] = set()
 
 def _warn_if_exposed(path: str) -> None:
     with open(path, "rb") as file:
-        if (mode := mode_if_exposed(file.fileno())) and (path, mode) not in _WARNED_OF:
+        mode = mode_if_exposed(file.fileno())
+        if mode and (path, mode) not in _WARNED_OF:
             _WARNED_OF.add((path, mode))
             text = (
                 f"Warning: {path} contains a password, and other users can access it (mode {mode}); chmod "

@@ -44,15 +44,16 @@ def choose_settings(sources: Sources) -> dict[str, Any]:
     In both cases, if the endpoints need TLS and no certificates are set, the certificates of the environment
     or of the machine's file are used after all.
     """
-    explicit_files, variables = merged(sources.directory, sources.config_file), sources.variables
+    explicit_files = merged(sources.directory, sources.config_file)
+    variables = sources.variables
     # Keep the environment's user even if a flag overrides it: it tells whose password is in the environment.
-    wanted = {name for name in variables if name not in sources.flags or name == "user"}
+    usable_variables = {name for name in variables if name not in sources.flags or name == "user"}
     if "endpoints" in explicit_files:
         # Keep a password that is in the environment without endpoints or a user. That is how a script
         # supplies the password of a user that it names elsewhere.
         has_other_owner = "endpoints" in variables or "user" in variables
-        wanted -= _OF_ONE_CLUSTER | ({"password"} if has_other_owner else set())
-    values = merged(merged(_only(wanted, variables), explicit_files), sources.flags)
+        usable_variables -= _OF_ONE_CLUSTER | ({"password"} if has_other_owner else set())
+    values = merged(merged(_only(usable_variables, variables), explicit_files), sources.flags)
     if "endpoints" not in explicit_files:
         values = merged(sources.read_variable_file(), values)
     if "endpoints" not in values:

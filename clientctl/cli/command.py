@@ -61,7 +61,8 @@ def subcommand(
                 option.show_default = True
         own_directory = next((option for option in command.params if "--dir" in option.opts), None)
         command.params[:0] = global_options(is_root=False)
-        command.params += [] if own_directory else [directory_option(is_root=False)]
+        if not own_directory:
+            command.params.append(directory_option(is_root=False))
         return command
 
     return decorate
@@ -77,10 +78,10 @@ def _has_notable_default(option: click.Option) -> bool:
 
 def subgroup(group: click.Group, name: str, modules: Mapping[str, str] | None = None) -> click.Group:
     """Add a command group, such as `lease`, and return it. `modules` is as in `CommandGroup`."""
-    added = CommandGroup(name, epilog=_EPILOG, no_args_is_help=False, modules=modules)
-    added.params += (*global_options(is_root=False), directory_option(is_root=False))
-    group.add_command(added)
-    return added
+    new_group = CommandGroup(name, epilog=_EPILOG, no_args_is_help=False, modules=modules)
+    new_group.params += (*global_options(is_root=False), directory_option(is_root=False))
+    group.add_command(new_group)
+    return new_group
 
 
 def with_client[Value](
@@ -160,7 +161,8 @@ async def until_signal[Value](
     `unless_ignored`, a SIGINT that is being ignored stays ignored, so that the commands which `operate`
     starts inherit that."""
     is_ignored = unless_ignored and signal.getsignal(signal.SIGINT) == signal.SIG_IGN
-    with trio.open_signal_receiver(signal.SIGTERM, *(() if is_ignored else (signal.SIGINT,))) as signals:
+    numbers = (signal.SIGTERM,) if is_ignored else (signal.SIGTERM, signal.SIGINT)
+    with trio.open_signal_receiver(*numbers) as signals:
         return await race(lambda: anext(signals), operate)
 
 

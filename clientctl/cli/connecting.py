@@ -35,7 +35,7 @@ class CommandClient(Client):
 
     def __init__(self, settings: Settings) -> None:
         if settings.debug:
-            _show(settings)
+            _print_settings(settings)
         warn_of_certificate(settings.tls)
         try:
             self._user = _user(settings) if settings.user else None
@@ -61,10 +61,9 @@ class CommandClient(Client):
             return await self.status(endpoint, timeout=timeout)
         except KeyValueError as error:
             table = await self._fall_back_to_table(error, endpoint, timeout)
+        member_id = table.member_id or table.leader  # a proxy stands in for the leader
         return StatusResponse(
-            header=ResponseHeader(
-                member_id=table.member_id or table.leader
-            ),  # a proxy stands in for the leader
+            header=ResponseHeader(member_id=member_id),
             leader=table.leader,
             raftIndex=table.commit_index,
             raftAppliedIndex=table.applied_index,
@@ -73,9 +72,9 @@ class CommandClient(Client):
     async def member_urls(self) -> Sequence[str]:
         """Return one client URL for each member that has any. Works without authentication too."""
         try:
-            listed = await self.member_list(consistency="serializable")
-            cluster_id = listed.header.cluster_id
-            urls = [(member.ID, member.clientURLs[:1]) for member in listed.members]
+            reply = await self.member_list(consistency="serializable")
+            cluster_id = reply.header.cluster_id
+            urls = [(member.ID, member.clientURLs[:1]) for member in reply.members]
         except KeyValueError as error:
             table = await self._fall_back_to_any_table(error)
             cluster_id = table.cluster_id
@@ -133,7 +132,7 @@ def _user(settings: Settings) -> User | None:
     return User(settings.user_name, password) if password else None
 
 
-def _show(settings: Settings) -> None:
+def _print_settings(settings: Settings) -> None:
     """Print the settings as environment variables, with the password masked."""
     for name, value in settings._asdict().items():
         if name in FLAGS:

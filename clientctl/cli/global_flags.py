@@ -15,7 +15,7 @@ lazy from clientctl.cli.over_ssh import operator_values
 _NAME_A_CLUSTER: Final = frozenset({"endpoints", "cacert", "cert"})
 
 
-class _Sources:
+class _CommandLine:
     """The global flags on a command line."""
 
     def __init__(self) -> None:
@@ -23,9 +23,11 @@ class _Sources:
         self.directory = ""
 
 
-def _sources(context: click.Context) -> _Sources:
-    sources: _Sources = context.meta.setdefault(__name__, _Sources())  # all nested contexts share `meta`
-    return sources
+def _command_line(context: click.Context) -> _CommandLine:
+    command_line: _CommandLine = context.meta.setdefault(
+        __name__, _CommandLine()
+    )  # all nested contexts share `meta`
+    return command_line
 
 
 @cache
@@ -71,7 +73,7 @@ def _store_directory(context: click.Context, parameter: click.Parameter, value: 
     if value == "":
         raise click.BadParameter("must name a directory", context, parameter)
     if value is not None:
-        _sources(context).directory = value
+        _command_line(context).directory = value
 
 
 def directory_of(context: click.Context) -> str:
@@ -80,17 +82,17 @@ def directory_of(context: click.Context) -> str:
         is_typed = context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE
         if "--dir" in option.opts and option.expose_value and is_typed:
             return str(context.params[str(option.name)])
-    return _sources(context).directory
+    return _command_line(context).directory
 
 
 def forget_directory(context: click.Context) -> None:
     """Keep --dir out of the settings, for a command that has its own."""
-    _sources(context).directory = ""
+    _command_line(context).directory = ""
 
 
 def typed_flags(context: click.Context) -> dict[str, object]:
     """Return the values of the global flags on the command line, by their names in `FLAGS`."""
-    return dict(_sources(context).typed)
+    return dict(_command_line(context).typed)
 
 
 def _store_value(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:
@@ -99,7 +101,7 @@ def _store_value(name: str, context: click.Context, parameter: click.Parameter, 
     if value is None:
         return
     try:
-        _sources(context).typed[name] = FLAGS[name].parse(value)
+        _command_line(context).typed[name] = FLAGS[name].parse(value)
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
 
@@ -107,12 +109,12 @@ def _store_value(name: str, context: click.Context, parameter: click.Parameter, 
 def settings_of(context: click.Context, default_file: str = "", *, only_nodes: bool = False) -> Settings:
     """Return the effective settings for a command. `default_file` is read if the user has named no cluster.
     With `only_nodes`, --dir selects no proxy."""
-    sources = _sources(context)
-    base = operator_values(sources.directory, only_nodes=only_nodes) if sources.directory else {}
+    command_line = _command_line(context)
+    base = operator_values(command_line.directory, only_nodes=only_nodes) if command_line.directory else {}
     try:
         if default_file and not names_cluster(context):
             base = read_config_file(default_file)
-        values = choose_settings(find_sources(sources.typed, FLAGS, base))
+        values = choose_settings(find_sources(command_line.typed, FLAGS, base))
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     return settings_from(values, as_etcdctl=context.find_root().info_name == ETCDCTL)
@@ -120,9 +122,9 @@ def settings_of(context: click.Context, default_file: str = "", *, only_nodes: b
 
 def names_cluster(context: click.Context) -> bool:
     """True if --dir is given, or if any source except the machine's file has endpoints or certificates."""
-    typed = _sources(context)
-    sources = find_sources(typed.typed, FLAGS)
-    if typed.directory or not _NAME_A_CLUSTER.isdisjoint(
+    command_line = _command_line(context)
+    sources = find_sources(command_line.typed, FLAGS)
+    if command_line.directory or not _NAME_A_CLUSTER.isdisjoint(
         [*sources.flags, *sources.config_file, *sources.variables]
     ):
         return True

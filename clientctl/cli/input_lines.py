@@ -24,7 +24,8 @@ class InputLines:
 
     def read(self) -> str:
         """Return the next line with its ending, or "" at the end of the input. Raises click.UsageError."""
-        limit, is_first = self._bytes_max - self._used_bytes * self._is_total, not self._used_bytes
+        limit = self._bytes_max - self._used_bytes * self._is_total
+        is_first = not self._used_bytes
 
         def read(stream: BinaryIO) -> bytes:
             source: BinaryIO = stream if self._reads_ahead else getattr(stream, "raw", stream)

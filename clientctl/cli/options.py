@@ -22,7 +22,8 @@ class WholeNumber(click.ParamType[int]):
     name = "integer"
 
     def __init__(self, low: int, bits: int = 64) -> None:
-        self._low, self._high = low, (1 << bits - 1) - 1
+        self._low = low
+        self._high = (1 << (bits - 1)) - 1
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         number: int = click.INT.convert(value, param, ctx)

@@ -79,19 +79,19 @@ class Command(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not (ctx.resilient_parsing or follows_etcdctl(ctx)):
             self._refuse_swallowed_flags(ctx, args)
-        rest, switches = self._extract_boolean_values(ctx, args)
+        other_arguments, boolean_values = self._extract_boolean_values(ctx, args)
         try:
-            left = super().parse_args(ctx, rest)
+            unparsed = super().parse_args(ctx, other_arguments)
         except click.NoSuchOption as error:
             name = error.option_name
             raise UnknownFlag(name, self._advice_on(name, ctx, args), error.ctx or ctx) from None
-        for option, text in switches.items():
+        for option, text in boolean_values.items():
             value = option.type_cast_value(ctx, text)
             if option.callback is not None:
                 value = option.callback(ctx, option, value)
             if option.expose_value:
                 ctx.params[str(option.name)] = value
-        return left
+        return unparsed
 
     def _refuse_swallowed_flags(self, context: click.Context, arguments: Sequence[str]) -> None:
         """Raise click's UsageError if a flag would become the value of another, or if this command would take
@@ -102,15 +102,17 @@ class Command(click.Command):
             if isinstance(parameter, click.Option)
             for spelling in (*parameter.opts, *parameter.secondary_opts)
         }
-        positional = [parameter.name for parameter in self.params if isinstance(parameter, click.Argument)]
-        words = 0
+        positional_names = [
+            parameter.name for parameter in self.params if isinstance(parameter, click.Argument)
+        ]
+        positional_count = 0
         remaining = iter(arguments)
         for argument in remaining:
             if argument == "-" or not argument.startswith("-"):
                 if isinstance(self, click.Group):
                     return
-                words += 1
-            elif "command" in positional[:words]:
+                positional_count += 1
+            elif "command" in positional_names[:positional_count]:
                 raise click.UsageError(f"{_flag_in(argument)} follows COMMAND; {self._dash_advice}", context)
             elif argument == "--":
                 return
@@ -129,25 +131,25 @@ class Command(click.Command):
 
     def _advice_on(self, flag: str, context: click.Context, arguments: Sequence[str]) -> str:
         """Return what the person may have meant by an unknown flag, as the end of a message."""
-        visible = self._visible_flags(context)
+        visible_flags = self._visible_flags(context)
         synonym = _FLAG_SYNONYMS.get(flag, "")
-        meant = synonym if synonym.partition(" ")[0] in visible else nearest(flag, visible)
+        suggestion = synonym if synonym.partition(" ")[0] in visible_flags else nearest(flag, visible_flags)
         takes_command = any(parameter.nargs < 0 for parameter in self.params)
-        if self._dash_advice and (takes_command or meant is None):
-            return f"{_hint(meant)}; {self._dash_advice}"
-        return _hint(meant)
+        if self._dash_advice and (takes_command or suggestion is None):
+            return f"{_hint(suggestion)}; {self._dash_advice}"
+        return _hint(suggestion)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Offer the global flags too, which only the root command lists in its help."""
-        offered = super().shell_complete(ctx, incomplete)
+        completions = super().shell_complete(ctx, incomplete)
         if ctx.parent is None or not incomplete.startswith("-"):
-            return offered
-        accepted = {
+            return completions
+        hidden_flags = {
             spelling for parameter in self.params if _is_hidden(parameter) for spelling in parameter.opts
         }
         root = ctx.find_root()
-        of_root = click.Command.shell_complete(root.command, root, incomplete)
-        return offered + [item for item in of_root if item.value in accepted]
+        root_completions = click.Command.shell_complete(root.command, root, incomplete)
+        return completions + [item for item in root_completions if item.value in hidden_flags]
 
     def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         super().format_help_text(ctx, formatter)
@@ -169,30 +171,30 @@ class Command(click.Command):
     ) -> tuple[list[str], dict[click.Option, str]]:
         """Split off the boolean flags that have a value from the other arguments. Raises click's
         BadParameter."""
-        known = {
+        boolean_options = {
             spelling: parameter
             for parameter in self.get_params(context)
             if isinstance(parameter, click.Option) and parameter.is_flag
             for spelling in parameter.opts
         }
-        rest: list[str] = []
-        switches: dict[click.Option, str] = {}
+        other_arguments: list[str] = []
+        boolean_values: dict[click.Option, str] = {}
         remaining = iter(arguments)
         for argument in remaining:
             name, equals, value = argument.partition("=")
             # What follows a group's first word belongs to that command.
             if argument == "--" or (isinstance(self, click.Group) and not argument.startswith("-")):
-                rest += [argument, *remaining]
+                other_arguments += [argument, *remaining]
             elif self._takes_value(argument):
-                rest += [argument, *islice(remaining, 1)]
-            elif equals and name in known and not context.resilient_parsing:
+                other_arguments += [argument, *islice(remaining, 1)]
+            elif equals and name in boolean_options and not context.resilient_parsing:
                 try:
-                    switches[known[name]] = str(parse_boolean(value)).lower()
+                    boolean_values[boolean_options[name]] = str(parse_boolean(value)).lower()
                 except ValueError as error:
-                    raise click.BadParameter(str(error), context, known[name]) from None
+                    raise click.BadParameter(str(error), context, boolean_options[name]) from None
             else:
-                rest.append(argument)
-        return rest, switches
+                other_arguments.append(argument)
+        return other_arguments, boolean_values
 
     def _takes_value(self, argument: str) -> bool:
         """True for a flag whose value is the next argument, whatever that looks like."""
@@ -237,8 +239,8 @@ class CommandGroup(Command, click.Group):
         command: click.Command = self
         names = []
         for argument in arguments:
-            if isinstance(command, click.Group) and (found := command.get_command(context, argument)):
-                command = found
+            if isinstance(command, click.Group) and (subcommand := command.get_command(context, argument)):
+                command = subcommand
                 names.append(argument)
         if any(flag in parameter.opts for parameter in command.params):
             return f" here; give it after the command: {' '.join(names)} {flag}"
@@ -248,17 +250,17 @@ class CommandGroup(Command, click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if not ctx.resilient_parsing and self.get_command(ctx, args[0]) is None:
-            known = self.list_commands(ctx)
+            command_names = self.list_commands(ctx)
             synonyms = _SYNONYMS if is_etcdctl(ctx) else _SYNONYMS | _INSTALLER_SYNONYMS
-            for meant in synonyms.get(args[0], ()):
-                if meant.partition(" ")[0] in known and not meant.startswith(args[0]):
-                    raise UnknownCommand(args[0], meant, ctx)
-            matches = [name for name in known if args[0] and name.startswith(args[0])]
+            for suggestion in synonyms.get(args[0], ()):
+                if suggestion.partition(" ")[0] in command_names and not suggestion.startswith(args[0]):
+                    raise UnknownCommand(args[0], suggestion, ctx)
+            matches = [name for name in command_names if args[0] and name.startswith(args[0])]
             matches = [name for name in matches if not self.commands[name].hidden] or matches
             # `loc` is short for `lock`, although there is `locks` too.
             matches = [name for name in matches if all(other.startswith(name) for other in matches)]
             if len(matches) != 1:
-                raise UnknownCommand(args[0], nearest(args[0], known), ctx)
+                raise UnknownCommand(args[0], nearest(args[0], command_names), ctx)
             args = [*matches, *args[1:]]
         return super().resolve_command(ctx, args)
 

@@ -72,8 +72,11 @@ def _list(settings: Settings, name: bytes, state: JobState | None, limit: int, a
     TIME is when a job entered its state or, for a delayed job, when it is due. Errors and values are
     shortened, except in JSON, which has the values in base64.
     """
-    found = with_client(settings, lambda client: client.queue(name).jobs(state, limit=limit + 1, after=after))
-    jobs, has_more = found[:limit], len(found) > limit
+    fetched_jobs = with_client(
+        settings, lambda client: client.queue(name).jobs(state, limit=limit + 1, after=after)
+    )
+    jobs = fetched_jobs[:limit]
+    has_more = len(fetched_jobs) > limit
     rows = [_row_of(job) for job in jobs]
     write_columns(
         settings,
@@ -142,12 +145,13 @@ def _change_each(
 
     async def change_all(client: Client) -> None:
         for job_id in ids:
-            is_changed, shown = await change(client.queue(name), job_id), printable(job_id.encode())
+            is_changed = await change(client.queue(name), job_id)
+            printable_id = printable(job_id.encode())
             (changed if is_changed else not_found).append(job_id)
             if not is_changed:
-                say_error(f"the queue has {missing} with the ID {shown}")
+                say_error(f"the queue has {missing} with the ID {printable_id}")
             elif settings.write_out != "json":
-                write(f"{done} {shown}\n".encode())
+                write(f"{done} {printable_id}\n".encode())
 
     try:
         with_client(settings, change_all, writes=True)

@@ -55,7 +55,8 @@ def decide_target(context: click.Context, formats: Collection[str]) -> Settings:
     """Return the settings of a command that is about to run. Raises click's UsageError if it would act on
     another cluster than the one that is named, ignore a flag, or print a format that is neither the simple
     one nor among its `formats`."""
-    command, directory = context.command_path.partition(" ")[2], directory_of(context)
+    command = context.command_path.partition(" ")[2]
+    directory = directory_of(context)
     if command in _ONLY_ADVISE:
         return settings_of(context)
     target = target_of(command)
@@ -117,8 +118,12 @@ def _refuse_remote_backup(directory: str, url: str) -> None:
     """Raise UsageError if `url` is the cluster's backup directory on another machine, which cannot be read
     from here."""
     backup_url, machine = backup_of(directory)
-    is_there = os.path.exists(_BACKUP_SETTINGS) and os.path.isdir(url)
-    if backup_url.startswith("/") and os.path.normpath(url) == os.path.normpath(backup_url) and not is_there:
+    is_on_this_machine = os.path.exists(_BACKUP_SETTINGS) and os.path.isdir(url)
+    if (
+        backup_url.startswith("/")
+        and os.path.normpath(url) == os.path.normpath(backup_url)
+        and not is_on_this_machine
+    ):
         raise click.UsageError(
             f"{backup_url} is on {machine}, and --dir does not read it over SSH; run this on {machine}, with "
             "sudo and without --dir"

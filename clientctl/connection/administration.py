@@ -162,17 +162,22 @@ class Administration(ClusterCalls):
             except Status as status:
                 raise not_done_error(status) from None
             for folder in page.folders:
-                keys, live, stored = sums.get(folder.name, (0, 0, 0))
-                sums[folder.name] = keys + folder.keys, live + folder.live_bytes, stored + folder.stored_bytes
+                keys, live_bytes, stored_bytes = sums.get(folder.name, (0, 0, 0))
+                sums[folder.name] = (
+                    keys + folder.keys,
+                    live_bytes + folder.live_bytes,
+                    stored_bytes + folder.stored_bytes,
+                )
             if progress is not None:
                 await call_back(partial(progress, page.progress))
             if not page.next:
                 break
             request.start = page.next
-        found = [
-            FolderSize(name, keys, live, max(0, stored - live)) for name, (keys, live, stored) in sums.items()
+        folders = [
+            FolderSize(name, keys, live_bytes, max(0, stored_bytes - live_bytes))
+            for name, (keys, live_bytes, stored_bytes) in sums.items()
         ]
-        return sorted(found, key=lambda folder: (-folder.live_bytes - folder.history_bytes, folder.name))
+        return sorted(folders, key=lambda folder: (-folder.live_bytes - folder.history_bytes, folder.name))
 
     async def leader_table(self, endpoint: str, *, timeout: Duration | None = None) -> TableUpdate | None:
         """Return a server's view of the cluster, or None for etcd. Does not require authentication."""
@@ -254,7 +259,7 @@ class Administration(ClusterCalls):
         """
         candidates = self.endpoints if endpoint is None else (endpoint,)
         try:
-            call = partial(_checked_call, method, request, has_other_endpoints=len(candidates) > 1)
+            call = partial(_call_with_leader_check, method, request, has_other_endpoints=len(candidates) > 1)
             return await self._try_endpoints(candidates, call, timeout, was_turned_away)
         except WrongCluster as foreign:
             raise ForeignServer.from_status(foreign) from None
@@ -281,18 +286,20 @@ class Administration(ClusterCalls):
         file = OutputFile(path, 0o600)
 
         async def receive(link: links.Link, remaining_s: float) -> int | None:
-            await _in_thread(file.start_over)
-            return await _receive(link, file, allows_stale=allows_stale)
+            await _run_in_thread(file.start_over)
+            return await _receive_snapshot(link, file, allows_stale=allows_stale)
 
         def is_retryable(status: Status) -> bool:
             return _is_unavailable(status) and file.may_start_over
 
         candidates = await self._endpoint_with_leader_first() if endpoint is None else (endpoint,)
-        await _in_thread(file.open)
+        await _run_in_thread(file.open)
         try:
-            unapplied = await self._try_endpoints(candidates, receive, None, is_retryable, is_probed=True)
-            await _in_thread(file.finish)
-            return unapplied
+            unapplied_entries = await self._try_endpoints(
+                candidates, receive, timeout=None, is_retryable=is_retryable, is_probed=True
+            )
+            await _run_in_thread(file.finish)
+            return unapplied_entries
         except Status as status:
             raise not_done_error(status) from None
         finally:
@@ -309,16 +316,21 @@ class Administration(ClusterCalls):
             return self.endpoints
         endpoints = await self.race.live_first(self.endpoints)
         first, *others = map(parse_endpoint, endpoints)
-        if await find_leader(self._dial, [first]) or not (better := await find_leader(self._dial, others)):
+        if await find_leader(self._dial, [first]):
             return endpoints
-        return (*better.client_urls, *endpoints)
+        leader = await find_leader(self._dial, others)
+        return (*leader.client_urls, *endpoints) if leader else endpoints
 
     async def _call_any(
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
         try:
             call = partial(
-                _checked_call, method, request, has_other_endpoints=len(endpoints) > 1, is_repeatable=True
+                _call_with_leader_check,
+                method,
+                request,
+                has_other_endpoints=len(endpoints) > 1,
+                is_repeatable=True,
             )
             return await self._try_endpoints(endpoints, call, timeout, _is_unavailable)
         except Status as status:
@@ -340,9 +352,9 @@ class Administration(ClusterCalls):
         Raises the first `Status` that is not retryable, or else the last one. A "no leader" error takes
         precedence, because it is a more useful cause than an unreachable endpoint or an expired deadline.
         """
-        started = trio.current_time()
-        deadline = started + timeout_of(timeout, self._timeout)
-        leaderless: Status | None = None
+        started_at = trio.current_time()
+        deadline = started_at + timeout_of(timeout, self._timeout)
+        no_leader_error: Status | None = None
         failed_rounds = 0
         redirects = Redirects()
         while True:
@@ -356,13 +368,13 @@ class Administration(ClusterCalls):
                 except Status as status:
                     if isinstance(status, WrongCluster) or not is_retryable(status):
                         raise
-                    failure = status
+                    last_error = status
                     redirects.on_failure(endpoint, status)
                     if names_no_leader(status):
-                        leaderless = status
-            ends_at = deadline if leaderless else min(deadline, started + self._dial_timeout)
+                        no_leader_error = status
+            ends_at = deadline if no_leader_error else min(deadline, started_at + self._dial_timeout)
             if trio.current_time() + ROUND_PAUSE_S >= ends_at:
-                raise leaderless or failure
+                raise no_leader_error or last_error
             failed_rounds += 1
             await trio.sleep(ROUND_PAUSE_S)
 
@@ -372,21 +384,27 @@ class Administration(ClusterCalls):
         """Make a unary call that changes no data, on a new connection to `endpoint`."""
         deadline = trio.current_time() + timeout_of(timeout, self._timeout)
         dialling_ends_at = min(deadline, trio.current_time() + self._dial_timeout)
-        silence: Status | None = None
+        dial_timeout_error: Status | None = None
         while True:
-            began = trio.current_time()
+            began_at = trio.current_time()
             try:
                 return await self._operate_at(
                     endpoint,
-                    lambda link: _checked_call(method, request, link, deadline - trio.current_time()),
+                    lambda link: _call_with_leader_check(
+                        method, request, link, deadline - trio.current_time()
+                    ),
                 )
             except Status as status:
                 # A connection attempt ends after `CONNECT_S`, so that callers can try other endpoints. This
                 # call has no other endpoint, so it dials again.
-                if never_sent(status) and began + CONNECT_S <= trio.current_time() < dialling_ends_at:
-                    silence = status
+                if never_sent(status) and began_at + CONNECT_S <= trio.current_time() < dialling_ends_at:
+                    dial_timeout_error = status
                     continue
-                cause = silence if silence and status.code == errors.DEADLINE_EXCEEDED else status
+                cause = (
+                    dial_timeout_error
+                    if dial_timeout_error and status.code == errors.DEADLINE_EXCEEDED
+                    else status
+                )
                 raise not_done_error(cause) from None
 
     async def _operate_at[Value](
@@ -404,7 +422,7 @@ class Administration(ClusterCalls):
                     raise
 
 
-async def _checked_call(
+async def _call_with_leader_check(
     method: MethodDescriptor,
     request: Any,
     link: links.Link,
@@ -424,25 +442,28 @@ def _is_unavailable(status: Status) -> bool:
     return status.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
 
 
-async def _in_thread(function: Callable[..., None], *arguments: object) -> None:
+async def _run_in_thread(function: Callable[..., None], *arguments: object) -> None:
     """Run a file operation in a thread. It may block on a pipe's reader, which must not delay Ctrl-C."""
     await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
 
 
-async def _receive(link: links.Link, file: OutputFile, *, allows_stale: bool) -> int | None:
+async def _receive_snapshot(link: links.Link, file: OutputFile, *, allows_stale: bool) -> int | None:
     """Write a snapshot to a file, verify its digest, and return its `unapplied_entries`. Raises Status."""
-    digest, end, unapplied = hashlib.sha256(), b"", None
+    digest = hashlib.sha256()
+    tail = b""
+    unapplied_entries = None
     async with link.stream(links.MAINTENANCE["Snapshot"], SnapshotRequest()) as stream:
         with suppress(StreamEnded):
             while True:
                 for part in await stream.receive_all():
-                    unapplied = part.unapplied_entries if part.HasField("unapplied_entries") else None
-                    if unapplied is not None and not allows_stale:
+                    unapplied_entries = part.unapplied_entries if part.HasField("unapplied_entries") else None
+                    if unapplied_entries is not None and not allows_stale:
                         raise STALE_SNAPSHOT.not_done()
-                    await _in_thread(file.write, part.blob)
-                    end += part.blob
-                    digest.update(end[:-_DIGEST_BYTES])
-                    end = end[-_DIGEST_BYTES:]
-    if digest.digest() != end:
+                    await _run_in_thread(file.write, part.blob)
+                    # The last bytes may be the digest itself, so they are held back from the hash.
+                    tail += part.blob
+                    digest.update(tail[:-_DIGEST_BYTES])
+                    tail = tail[-_DIGEST_BYTES:]
+    if digest.digest() != tail:
         raise Status(errors.DATA_LOSS, "the snapshot is incomplete: save it again")
-    return unapplied
+    return unapplied_entries

@@ -70,7 +70,8 @@ class ClusterCalls(ABC):
     async def member_names(self, endpoint: str | None = None) -> dict[int, str]:
         """Return the members' names by id, as far as a server knows them. The result is empty if no server
         answers, or if the server is etcd. Requires neither a quorum nor authentication."""
-        for candidate in await self._live_endpoints() if endpoint is None else (endpoint,):
+        candidates = await self._live_endpoints() if endpoint is None else (endpoint,)
+        for candidate in candidates:
             with suppress(KeyValueError):
                 table = await self.leader_table(candidate)
                 return {} if table is None else {member.id: member.name for member in table.members}
@@ -185,10 +186,10 @@ class ClusterCalls(ABC):
             raise InvalidRequest(error.code, text) from None
 
     async def _change_membership[Reply](
-        self, method: str, request: Any, kind: type[Reply], timeout: Duration | None
+        self, method: str, request: Any, reply_type: type[Reply], timeout: Duration | None
     ) -> Reply:
         reply = await self.call_once(links.CLUSTER[method], request, timeout=timeout)
-        assert isinstance(reply, kind)
+        assert isinstance(reply, reply_type)
         return reply
 
     @abstractmethod

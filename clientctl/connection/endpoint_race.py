@@ -53,7 +53,8 @@ class EndpointRace:
         """Make each connection attempt of `link` race against the other endpoints, except those in
         `out_of_rotation`. `failed_rounds` is how often all endpoints have failed in turn. The head start
         grows with it, because the only endpoint that can serve may be a distant one."""
-        channel, excluded = unwrapped(link), set(out_of_rotation)
+        channel = unwrapped(link)
+        excluded = set(out_of_rotation)
         if not isinstance(channel, Channel):
             return
         address, full_head_start_s = channel.address, 0.0
@@ -63,7 +64,7 @@ class EndpointRace:
             full_head_start_s = self._full_head_start_s()  # only here is the caller's deadline visible
             return self._head_start_s(address, failed_rounds, full_head_start_s)
 
-        if others := [other for other in self._others(address) if other not in excluded]:
+        if others := [other for other in self._other_addresses(address) if other not in excluded]:
             channel.set_fallback(
                 Fallback(head_start_s, lambda: self._another_answers(address, others, full_head_start_s))
             )
@@ -86,7 +87,7 @@ class EndpointRace:
                 return (*endpoints[position:], *endpoints[:position])
         return endpoints
 
-    def _others(self, address: str) -> list[str]:
+    def _other_addresses(self, address: str) -> list[str]:
         """Return the other addresses, in the order in which callers try them."""
         addresses = list(dict.fromkeys(map(parse_endpoint, self._endpoints)))
         if address not in addresses:
@@ -119,7 +120,7 @@ class EndpointRace:
                 async with self._dial(others[position]) as link:
                     await _connect(link)
                     with trio.move_on_after(leader_timeout_s):
-                        await _until_leader_known(unwrapped(link))
+                        await _wait_for_leader(unwrapped(link))
                     self._record_result(others[position], [address, *others[:position]])
                     dialling.cancel_scope.cancel()
 
@@ -144,7 +145,7 @@ async def _connect(link: Link) -> None:
         await channel.connect()
 
 
-async def _until_leader_known(link: Link) -> None:
+async def _wait_for_leader(link: Link) -> None:
     """Wait until the server reports a leader. Return at once for etcd, which has no leader table."""
     with suppress(Status, StreamEnded):
         async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as stream:

@@ -52,7 +52,8 @@ class HedgedReads:
     async def _hedge_while_overdue(self, number: int, read: WaitingRead) -> None:
         """Wait until a read has ended, and ask one more endpoint whenever it is overdue again."""
         pipeline, hedging = self._pipeline, self._hedging
-        tried, began = {self._link.address}, trio.current_time()
+        tried = {self._link.address}
+        began = trio.current_time()
         asked_at = began
         # A large write is acknowledged only now and then, and a hedge may be answered in between. So
         # `_move_to` measures the writes' progress from the beginning of this wait.

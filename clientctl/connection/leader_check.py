@@ -35,7 +35,7 @@ class LeaderCheck:
     def __init__(self, link: SharedLink, pipeline: Pipeline) -> None:
         self._link = link
         self._pipeline = pipeline
-        self._wanted = trio.Event()
+        self._wakeup = trio.Event()
         self._leaderless_until = -math.inf
         """When the server's report of having no leader expires. It is infinite during the search for another
         server, and minus infinity if there is no such report."""
@@ -47,23 +47,24 @@ class LeaderCheck:
 
     def wake(self) -> None:
         """Call this before adding an operation to the pipeline."""
-        self._wanted.set()
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Check until cancelled."""
         while True:
             if not len(self._pipeline):
-                self._wanted = trio.Event()
-                await self._wanted.wait()
-            served = self._pipeline.replies_served
+                self._wakeup = trio.Event()
+                await self._wakeup.wait()
+            replies_before = self._pipeline.replies_served
             await trio.sleep(LEADER_CHECK_S)
             # The link may be connected while the pipeline still waits for the server to identify its cluster.
             is_connected = self._pipeline.is_connected or self._link.is_connected
-            if len(self._pipeline) and is_connected and served == self._pipeline.replies_served:
+            if len(self._pipeline) and is_connected and replies_before == self._pipeline.replies_served:
                 await self._check()
 
     async def _check(self) -> None:
-        link, leader = await self._link.get(), None
+        link = await self._link.get()
+        leader = None
         async with trio.open_nursery() as asking:
             asking.start_soon(self._leave_if_silent, link, asking.cancel_scope)
             leader = await leader_known_at(link)
@@ -76,25 +77,27 @@ class LeaderCheck:
             # Switch only if another server has a leader. The current server can still answer serializable
             # reads.
             others = [address for address in self._link.addresses if address != self._link.address]
-            if better := await find_leader(self._link.dial, others):
-                self._link.not_leader(link, better, is_probed=True)
+            if redirect := await find_leader(self._link.dial, others):
+                self._link.not_leader(link, redirect, is_probed=True)
             # Keep the result until the next check has had time to replace it.
-            self._leaderless_until = -math.inf if better else trio.current_time() + 2 * LEADER_CHECK_S
+            self._leaderless_until = -math.inf if redirect else trio.current_time() + 2 * LEADER_CHECK_S
 
     async def _leave_if_silent(self, link: Link, query: trio.CancelScope) -> None:
         """Cancel `query`, which asks the current server for its leader, if the server does not answer in
         time. Also drop the connection if it has transferred no data and another server answers promptly. The
         other server's answer shows that this machine's own network is not the cause.
         """
-        shared_link, better, moved_bytes = self._link, None, self._pipeline.moved_bytes()
+        shared_link = self._link
+        redirect = None
+        moved_bytes = self._pipeline.moved_bytes()
         await trio.sleep(LEADER_CHECK_S)
         answer_due_at = trio.current_time() + LEADER_SEARCH_S  # the server may just be far away
         others = [address for address in shared_link.addresses if address != shared_link.address]
         with trio.move_on_after(LEADER_CHECK_S):
-            better = await find_leader(shared_link.dial, others)
-        if better:
+            redirect = await find_leader(shared_link.dial, others)
+        if redirect:
             await trio.sleep_until(answer_due_at)
-        if better and moved_bytes == self._pipeline.moved_bytes():
+        if redirect and moved_bytes == self._pipeline.moved_bytes():
             shared_link.failed(link, errors.NO_ANSWER.status())
         query.cancel()
 
@@ -110,20 +113,20 @@ async def leader_known_at(link: Link) -> int | None:
 
 async def find_leader(dial: Dial, addresses: Iterable[str]) -> NotLeader | None:
     """Return a redirect to the first of these servers that reports a leader, or None if none does in time."""
-    found: list[NotLeader] = []
+    redirects: list[NotLeader] = []
 
     async def ask(address: str) -> None:
         with suppress(Status):
             async with dial(address) as link:
                 if leader := await leader_known_at(link):
-                    found.append(NotLeader(leader=leader, client_urls=[address]))
+                    redirects.append(NotLeader(leader=leader, client_urls=[address]))
                     search.cancel()
 
     with trio.move_on_after(SEARCH_ROUND_TRIPS * LEADER_SEARCH_S) as search:
         async with trio.open_nursery() as tasks:
             for address in addresses:
                 tasks.start_soon(ask, address)
-    return found[0] if found else None
+    return redirects[0] if redirects else None
 
 
 async def with_leader_check[Value](

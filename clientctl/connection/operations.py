@@ -71,17 +71,13 @@ class Operations:
             self._driver.wake()
             serialized = request.SerializeToString()
             result = await self._session.execute(kind, serialized, deadline)
-            if (
-                result.code
-                and result.outcome == Outcome.DEFINITE
-                and errors.INVALID_AUTH_TOKEN.matches(result)
-            ):
+            if result.code and _has_invalid_token(result):
                 # A password change invalidated the token before the command was applied. The client has
                 # logged in again since, so send the command once more.
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
                 return self._parse_reply(reply, result.body, error_of_result(result))
-        return await self._call(request, reply, deadline, is_read=False)
+        return await self._call_unary(request, reply, deadline, is_read=False)
 
     def can_send_with_a_grant(self, txn: TxnRequest) -> bool:
         """True if `grant_with_txn` would send this transaction at once, in a session."""
@@ -107,15 +103,12 @@ class Operations:
             for answer, withdraw in zip(answers, withdrawals, strict=True):
                 if answer.value is None:
                     withdraw()
-        is_signed_out = grant_result.outcome == Outcome.DEFINITE and errors.INVALID_AUTH_TOKEN.matches(
-            grant_result
-        )
-        if is_signed_out or grant_result.code == errors.UNIMPLEMENTED:
+        if _has_invalid_token(grant_result) or grant_result.code == errors.UNIMPLEMENTED:
             return await self.write(Kind.LEASE_GRANT, grant, LeaseGrantResponse(), deadline), None
         lease = self._parse_reply(LeaseGrantResponse(), grant_result.body, error_of_result(grant_result))
-        return lease, None if error_of_result(txn_result) else self._parse_reply(
-            TxnResponse(), txn_result.body, None
-        )
+        if error_of_result(txn_result):
+            return lease, None
+        return lease, self._parse_reply(TxnResponse(), txn_result.body, error=None)
 
     async def read[Reply: Message](
         self, request: RangeRequest | TxnRequest, reply: Reply, deadline: float, min_revision: int
@@ -123,19 +116,19 @@ class Operations:
         """Execute one read, and return its reply. `reply` is an empty message of the expected type."""
         if not self._driver.lacks_sessions:
             self._driver.wake()
-            txn = isinstance(request, TxnRequest)
+            is_txn = isinstance(request, TxnRequest)
             if is_serializable(request):
                 min_revision = max(min_revision, self._seen.revision)
             result = await self._pipeline.read(
-                request.SerializeToString(), deadline, txn=txn, min_revision=min_revision
+                request.SerializeToString(), deadline, txn=is_txn, min_revision=min_revision
             )
             if result.code != errors.UNIMPLEMENTED:
                 return self._parse_reply(reply, result.body, error_of_read(result))
-        return await self._call(request, reply, deadline, is_read=True)
+        return await self._call_unary(request, reply, deadline, is_read=True)
 
     async def ask[Reply: Message](self, request: Message, reply: Reply, deadline: float) -> Reply:
         """Execute a read-only request that the session stream does not support."""
-        return await self._call(request, reply, deadline, is_read=True)
+        return await self._call_unary(request, reply, deadline, is_read=True)
 
     async def ask_on[Reply: Message](
         self, operate: Callable[[links.Link], Awaitable[Reply]], deadline: float
@@ -156,7 +149,7 @@ class Operations:
     def _parse_reply[Reply: Message](self, reply: Reply, body: bytes, error: KeyValueError | None) -> Reply:
         """Parse the response body into `reply`, or raise `error`."""
         if error is not None:
-            raise self._with_cause(error)
+            raise self._with_session_cause(error)
         reply.ParseFromString(body)
         self._seen.reply(cast(Any, reply).header)
         return reply
@@ -181,7 +174,7 @@ class Operations:
         else:
             error = error_of_result(result)
             assert error is not None, result
-            callback(self._with_cause(error))
+            callback(self._with_session_cause(error))
 
     def begin_reads(self, reads: Sequence[CallbackRequest], deadline: float) -> int:
         """Like `begin_writes`, for serialized RangeRequests."""
@@ -197,7 +190,7 @@ class Operations:
                 else:
                     error = error_of_read(ReadResult(number, code, text, body))
                     assert error is not None, results
-                    callback(self._with_cause(error))
+                    callback(self._with_session_cause(error))
 
         if count:
             batch = [
@@ -207,7 +200,7 @@ class Operations:
             self._pipeline.take_reads(batch, finish)
         return count
 
-    async def _call[Reply: Message](
+    async def _call_unary[Reply: Message](
         self, request: Message, reply: Reply, deadline: float, *, is_read: bool
     ) -> Reply:
         """Execute a request as a unary call, because the session stream does not support it or is not
@@ -231,10 +224,14 @@ class Operations:
             self._seen.on_lineage(header.cluster_id)
         return answer
 
-    def _with_cause(self, error: KeyValueError) -> KeyValueError:
+    def _with_session_cause(self, error: KeyValueError) -> KeyValueError:
         if error.reason is Reason.DIAL_TIMED_OUT:
             return _with_cause(error, self._driver.link.last_error)
         return _with_cause(error, self._driver.timeout_cause())
+
+
+def _has_invalid_token(result: Result) -> bool:
+    return result.outcome == Outcome.DEFINITE and errors.INVALID_AUTH_TOKEN.matches(result)
 
 
 def _within_size_limit(operation: CallbackRequest) -> bool:

@@ -40,32 +40,32 @@ class PageReader:
     def __init__(self, read: ReadRange, request: RangeRequest, timeout: Duration | None) -> None:
         self._read = read
         self._timeout = timeout
-        self._next: RangeRequest | None = RangeRequest()
-        self._next.CopyFrom(request)
+        self._next_request: RangeRequest | None = RangeRequest()
+        self._next_request.CopyFrom(request)
         self._range_end = request.range_end
         self._is_single_page = not _can_paginate(request)
         if not self._is_single_page:
             # Results are ascending anyway, and an explicit sort order makes the server read the whole range.
-            self._next.sort_order = RangeRequest.NONE
+            self._next_request.sort_order = RangeRequest.NONE
         self._page_keys = PAGE_KEYS_FIRST
         self._keys_left = request.limit if request.limit > 0 else math.inf
         """How many keys the caller still wants."""
         self._span_factor = 2
         """The next request's key span, as a multiple of the last one's."""
         # Set by the first page.
-        self._count = 0
+        self._range_keys = 0
         self._revision = 0
         self._cluster_id = 0
-        self._returned = 0
+        self._keys_returned = 0
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> RangeResponse:
-        while (request := self._next) is not None:
+        while (request := self._next_request) is not None:
             reply = await self._read_page(request)
             if self._is_single_page:
-                self._next = None
+                self._next_request = None
                 return reply
             if differ(self._cluster_id, reply.header.cluster_id):
                 raise HistoryForked(reply.header.revision)
@@ -92,22 +92,22 @@ class PageReader:
         range."""
         if not self._revision:
             self._revision = request.revision = request.revision or reply.header.revision
-            self._count, self._cluster_id = reply.count, reply.header.cluster_id
-        found = len(reply.kvs)
-        self._returned += found
-        self._keys_left -= found
+            self._range_keys, self._cluster_id = reply.count, reply.header.cluster_id
+        key_count = len(reply.kvs)
+        self._keys_returned += key_count
+        self._keys_left -= key_count
         key = reply.kvs[-1].key + b"\0" if reply.more else request.range_end
-        is_last = key == self._range_end or self._returned == self._count or not self._keys_left
-        reply.count, reply.more = self._count, self._returned < self._count
+        is_last = key == self._range_end or self._keys_returned == self._range_keys or not self._keys_left
+        reply.count, reply.more = self._range_keys, self._keys_returned < self._range_keys
         if is_last:
-            self._next = None
+            self._next_request = None
             return
-        if found:
-            fitting = PAGE_BYTES * found // reply.ByteSize()
-            self._page_keys = max(1, min(fitting, found * PAGE_GROWTH_MAX, PAGE_KEYS_MAX))
-        span_start = reply.kvs[0].key if found > 1 else request.key
-        if found:
-            self._span_factor = max(2, min(2 * self._page_keys // found, PAGE_SPAN_GROWTH_MAX))
+        if key_count:
+            keys_that_fit = PAGE_BYTES * key_count // reply.ByteSize()
+            self._page_keys = max(1, min(keys_that_fit, key_count * PAGE_GROWTH_MAX, PAGE_KEYS_MAX))
+        span_start = reply.kvs[0].key if key_count > 1 else request.key
+        if key_count:
+            self._span_factor = max(2, min(2 * self._page_keys // key_count, PAGE_SPAN_GROWTH_MAX))
         else:
             self._span_factor **= 2  # otherwise a gap between long keys would take one request per byte
         request.range_end = key_beyond(span_start, key, self._span_factor, self._range_end)
@@ -115,7 +115,7 @@ class PageReader:
 
 
 def key_beyond(span_start: bytes, key: bytes, times: int, range_end: bytes) -> bytes:
-    """Extrapolate: return `key + times * (key - since)`, capped at `range_end`.
+    """Extrapolate: return `key + times * (key - span_start)`, capped at `range_end`.
 
     Keys are treated as base-256 fractions. Keys that differ only in trailing zeros are then equal, and their
     distance is taken to be one.
@@ -123,7 +123,7 @@ def key_beyond(span_start: bytes, key: bytes, times: int, range_end: bytes) -> b
     size = max(len(span_start), len(key)) + 1
     low, high = (int.from_bytes(digits.ljust(size, b"\0"), "big") for digits in (span_start, key))
     beyond = high + max(1, high - low) * times
-    if beyond >> 8 * size:
+    if beyond >> 8 * size:  # the result has more than `size` bytes
         return range_end
     end = beyond.to_bytes(size, "big")
     return end if range_end == b"\0" else min(end, range_end)

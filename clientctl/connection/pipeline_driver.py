@@ -35,17 +35,17 @@ class PipelineDriver:
         link.on_dial_failed = self._detour.on_failed
         self._hedges = HedgedReads(link, pipeline, seen)
         self._address = ""
-        """The address of `_current`."""
+        """The address of `_current_link`."""
         self._cluster_id = 0
-        """The cluster of `_current`, or 0 if its server has not been asked."""
+        """The cluster of `_current_link`, or 0 if its server has not been asked."""
         self._pipeline = pipeline
         self._session = session
         self._seen = seen
-        self._wanted = trio.Event()
-        self._current: Link | None = None
-        self._attempt = trio.CancelScope()
-        """Cancelled when `_current` is replaced."""
-        link.on_replaced = lambda: self._attempt.cancel()
+        self._wakeup = trio.Event()
+        self._current_link: Link | None = None
+        self._attempt_scope = trio.CancelScope()
+        """Cancelled when `_current_link` is replaced."""
+        link.on_replaced = lambda: self._attempt_scope.cancel()
         self._replies_before = 0
         """The pipeline's `replies_served` when the current stream was opened."""
 
@@ -64,7 +64,7 @@ class PipelineDriver:
 
     def wake(self) -> None:
         """Connect if necessary. Call this before adding an operation to the pipeline."""
-        self._wanted.set()
+        self._wakeup.set()
         self.leader_check.wake()
         self._hedges.wake()
 
@@ -78,16 +78,18 @@ class PipelineDriver:
 
     async def next_attempt(self) -> Attempt:
         if len(self._pipeline) == 0:
-            await self._wanted.wait()
-        self._wanted = trio.Event()
-        self._current = link = await self.link.get()
-        self._attempt, writes = trio.CancelScope(), self.link.writes
+            await self._wakeup.wait()
+        self._wakeup = trio.Event()
+        self._current_link = link = await self.link.get()
+        self._attempt_scope, writes = trio.CancelScope(), self.link.writes
         self._replies_before = self._pipeline.replies_served
         self._address, self._cluster_id = self.link.address, 0
         metadata = {**await self._adopt_lineage(link), **self._detour.metadata}
         stream = link.stream(SESSION_STREAM, metadata=metadata or None)
         return Attempt(
-            writes.counting(stream), self._attempt, leave_when_unavailable=self.link.has_several_addresses
+            writes.counting(stream),
+            self._attempt_scope,
+            leave_when_unavailable=self.link.has_several_addresses,
         )
 
     async def _adopt_lineage(self, link: Link) -> Mapping[str, str]:
@@ -106,16 +108,16 @@ class PipelineDriver:
         return {CLUSTER_METADATA: str(lineage.id)}
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
-        assert self._current is not None, "the shared link never fails to return one"
+        assert self._current_link is not None, "the shared link never fails to return one"
         if self._has_served:  # `result` does not show this if the client has left the stream
             self.link.served()
         if result.not_leader is None:
-            self._report(self._current, result)
+            self._report_end(self._current_link, result)
         else:
             try:
-                await self._on_redirect(self._current, result.not_leader)
+                await self._on_redirect(self._current_link, result.not_leader)
             except Status as error:
-                self._report(self._current, DriveResult(error=error))
+                self._report_end(self._current_link, DriveResult(error=error))
         return not self.lacks_sessions
 
     async def _on_redirect(self, link: Link, redirect: NotLeader) -> None:
@@ -131,9 +133,11 @@ class PipelineDriver:
         if not self._detour.begins_with(redirect, leader):
             self.link.not_leader(link, redirect, leader)
 
-    def _report(self, link: Link, end: DriveResult) -> None:
+    def _report_end(self, link: Link, end: DriveResult) -> None:
         """Report how the stream ended to the link, which chooses the next server accordingly."""
-        if self._attempt.cancel_called or (end.error is not None and end.error.code == errors.UNAVAILABLE):
+        if self._attempt_scope.cancel_called or (
+            end.error is not None and end.error.code == errors.UNAVAILABLE
+        ):
             self._detour.on_failed(self._address)
         if end.unavailable:
             self.link.failed(link, Status(errors.UNAVAILABLE, "the server is temporarily unavailable"))

@@ -59,28 +59,32 @@ class SharedLink:
         # True if the next address to dial has just answered on another connection.
         self._is_probed = False
         self._redirects = Redirects()
-        self._wanted = trio.Event()
+        self._connection_wanted = trio.Event()
         self._link: Link | None = None
         self.writes = RunningCalls()
         """Callers count their writes on the current connection here. Other calls are repeated on the next."""
         self.on_replaced: Callable[[], None] = lambda: None
         """Called when the current connection stops getting new calls."""
-        self._changed = trio.Event()
+        self._link_changed = trio.Event()
         # The start of the current run of failed connection attempts.
         self._failing_since = math.inf
         # The last redirect, kept until it is used to choose the next server.
-        self._hint: NotLeader | None = None
+        self._redirect: NotLeader | None = None
         # The leader that the last redirect has named, until another address is chosen.
-        self._expected: ExpectedServer | None = None
+        self._expected_leader: ExpectedServer | None = None
         self._last_error: Status | None = None
         # The address of a server that has reported no leader, until a leader is found or that server fails.
-        self._leaderless: str | None = None
+        self._leaderless_address: str | None = None
 
     @property
     def last_error(self) -> Status | None:
         """Why calls are not being served, for callers that time out. A missing leader is reported in
         preference to an unreachable endpoint, because it is the more useful cause."""
-        return errors.NO_LEADER.status().at(self._leaderless) if self._leaderless else self._last_error
+        return (
+            errors.NO_LEADER.status().at(self._leaderless_address)
+            if self._leaderless_address
+            else self._last_error
+        )
 
     @property
     def is_connected(self) -> bool:
@@ -93,7 +97,7 @@ class SharedLink:
     @property
     def has_met_no_leader(self) -> bool:
         """True if a server has turned this link away for lack of a leader, and none has served it since."""
-        return self._leaderless is not None
+        return self._leaderless_address is not None
 
     @property
     def has_tried_all(self) -> bool:
@@ -114,7 +118,7 @@ class SharedLink:
         """Connect and reconnect, until cancelled."""
         async with trio.open_nursery() as connections:
             while True:
-                await self._wanted.wait()
+                await self._connection_wanted.wait()
                 is_over = trio.Event()
                 connections.start_soon(self._connect, is_over)
                 await is_over.wait()
@@ -122,17 +126,18 @@ class SharedLink:
 
     async def _connect(self, is_over: trio.Event) -> None:
         """Provide one connection. Set `is_over` when it has failed or been replaced, and let it drain."""
-        expected = self._expected
+        expected = self._expected_leader
         is_probed, self._is_probed = self._is_probed, False
         try:
-            async with dial_expected(self.dial, expected) if expected else self.dial(self.address) as link:
+            dialling = dial_expected(self.dial, expected) if expected else self.dial(self.address)
+            async with dialling as link:
                 if not is_probed:
                     self._race.enter(link, self._selector.failed_rounds, self._redirects.addresses)
                 writes = self.writes = RunningCalls()
-                provided = self._redirects.link_for(self.address, link)
-                self._set(provided)
-                while self._link is provided:
-                    await self._changed.wait()
+                provided_link = self._redirects.link_for(self.address, link)
+                self._set_link(provided_link)
+                while self._link is provided_link:
+                    await self._link_changed.wait()
                 is_over.set()
                 await writes.wait_drained()
         except Status as error:
@@ -143,11 +148,15 @@ class SharedLink:
 
     def _choose_next(self) -> float:
         """Choose the next address, and return the seconds to wait before dialling it."""
-        hint, self._hint = self._hint, None
-        pause_s = self._selector.on_not_leader(hint.client_urls) if hint else self._selector.on_failure()
-        if hint is None or (self._expected and self._expected.address != self.address):
-            self._expected = None
-        assert self._expected or self.address in self.addresses, "an advertised address must be checked"
+        redirect, self._redirect = self._redirect, None
+        pause_s = (
+            self._selector.on_not_leader(redirect.client_urls) if redirect else self._selector.on_failure()
+        )
+        if redirect is None or (self._expected_leader and self._expected_leader.address != self.address):
+            self._expected_leader = None
+        assert self._expected_leader or self.address in self.addresses, (
+            "an advertised address must be checked"
+        )
         return pause_s
 
     def leader_in(self, redirect: NotLeader, cluster_id: int) -> ExpectedServer | None:
@@ -165,15 +174,15 @@ class SharedLink:
     async def get(self) -> Link:
         """Return the connection; wait until there is one."""
         while self._link is None:
-            self._wanted.set()
-            await self._changed.wait()
+            self._connection_wanted.set()
+            await self._link_changed.wait()
         return self._link
 
     def failed(self, link: Link, error: Status) -> None:
         """Leave `link`, because it is disconnected or its server is unavailable."""
         if self._link is link:
             self._record_failure(error)
-            self._set(None)
+            self._set_link(None)
 
     def not_leader(
         self, link: Link, reply: NotLeader, leader: ExpectedServer | None = None, *, is_probed: bool = False
@@ -184,16 +193,20 @@ class SharedLink:
         if self._link is link:
             self.reached()
             self._last_error = Status(errors.UNAVAILABLE, f"{self.address} is not the leader")
-            self._leaderless = None if reply.leader else self.address
-            self._hint, self._expected, self._is_probed = reply, leader, is_probed
-            self._set(None)
+            self._leaderless_address = None if reply.leader else self.address
+            self._redirect, self._expected_leader, self._is_probed = reply, leader, is_probed
+            self._set_link(None)
 
     def move_to(self, address: str) -> None:
         """Leave the connection for one to an endpoint that answers sooner."""
         if self._link is not None and address != self.address:
             self.served()
-            self._hint, self._expected, self._is_probed = NotLeader(client_urls=[address]), None, True
-            self._set(None)
+            self._redirect, self._expected_leader, self._is_probed = (
+                NotLeader(client_urls=[address]),
+                None,
+                True,
+            )
+            self._set_link(None)
 
     def return_to(self, address: str) -> None:
         """Go back to a member that is out of rotation, and ask it to serve nevertheless."""
@@ -204,7 +217,7 @@ class SharedLink:
         """Record that a call was answered, which resets the backoff."""
         self._selector.on_served()
         self._redirects.clear()
-        self._leaderless = None
+        self._leaderless_address = None
         self.reached()
 
     def reached(self) -> None:
@@ -217,9 +230,9 @@ class SharedLink:
         self._redirects.on_failure(self.address, error)
         self.has_reached_server |= not never_sent(error)
         if names_no_leader(error):
-            self._leaderless = self.address
-        elif self._leaderless == self.address:
-            self._leaderless = None
+            self._leaderless_address = self.address
+        elif self._leaderless_address == self.address:
+            self._leaderless_address = None
         self.on_failed(self.last_error or error)
         has_answered = names_no_leader(error) or errors.TIMEOUT_APPLIED_INDEX.matches(error)
         if error.known_outcome == Outcome.NOT_DONE and not has_answered:
@@ -227,10 +240,10 @@ class SharedLink:
         else:
             self._failing_since = math.inf
 
-    def _set(self, link: Link | None) -> None:
+    def _set_link(self, link: Link | None) -> None:
         self._link = link
         if link is None:
             self.on_replaced()
-        self._wanted = trio.Event()
-        self._changed.set()
-        self._changed = trio.Event()
+        self._connection_wanted = trio.Event()
+        self._link_changed.set()
+        self._link_changed = trio.Event()

@@ -112,11 +112,11 @@ class Subscription:
             if trio.current_time() >= deadline:
                 raise WaitTimeout.of("an event", timeout_of(timeout))
             await self._wait(deadline)
-        return self._next()
+        return self._pop_response()
 
     def receive_buffered(self) -> list[WatchResponse]:
         """Return all unread responses, without waiting."""
-        return [self._next() for _ in range(len(self._responses))]
+        return [self._pop_response() for _ in range(len(self._responses))]
 
     def request_progress(self) -> None:
         self.start()
@@ -138,13 +138,13 @@ class Subscription:
 
     def take(self, response: WatchResponse) -> bool:
         """Buffer a response from the server. Returns False if the buffer now exceeds its limits."""
-        fresh = self.position.take(response)
-        if fresh is not None:
+        new_response = self.position.take(response)
+        if new_response is not None:
             self.cancellations = 0
-            self._responses.append(fresh)
-            self._waiting_events += len(fresh.events)
-            self._waiting_bytes += fresh.ByteSize()
-            self._wake()
+            self._responses.append(new_response)
+            self._waiting_events += len(new_response.events)
+            self._waiting_bytes += new_response.ByteSize()
+            self._wake_readers()
         limits = self._limits
         # An empty response counts as one event, because a reader may keep requesting progress without
         # reading.
@@ -157,34 +157,31 @@ class Subscription:
         self.stage = Stage.LIVE
         self.creations += 1
         self.created_revision = self.created_revision or max(revision, 1)
-        self._wake()
+        self._wake_readers()
 
     def end(self, error: Exception) -> None:
         """End the watch. The reader gets `error` after the unread events."""
         self.stage = Stage.OVER
         self.error = self.error or error
-        self._wake()
+        self._wake_readers()
 
-    def _next(self) -> WatchResponse:
+    def _pop_response(self) -> WatchResponse:
         response = self._responses.popleft()
         self._waiting_events -= len(response.events)
         self._waiting_bytes -= response.ByteSize()
         return response
 
-    def _wake(self) -> None:
+    def _wake_readers(self) -> None:
         if self._readers:
             self._readers.unpark_all()
 
     async def _wait(self, deadline: float = math.inf) -> None:
-        with trio.CancelScope(
-            deadline=deadline if self.created_revision else min(deadline, self._creation_deadline)
-        ):
+        if not self.created_revision:
+            deadline = min(deadline, self._creation_deadline)
+        with trio.CancelScope(deadline=deadline):
             await self._readers.park()
-        if (
-            not self.created_revision
-            and self.error is None
-            and trio.current_time() >= self._creation_deadline
-        ):
+        is_awaiting_creation = not self.created_revision and self.error is None
+        if is_awaiting_creation and trio.current_time() >= self._creation_deadline:
             if self.keeps_waiting():
                 self._creation_deadline = math.inf
             else:

@@ -46,24 +46,25 @@ class WatchStreams:
         self._watches: dict[Subscription, None] = {}
         # Send queues: the watches to create, and other requests.
         self._to_create: dict[Subscription, None] = {}
-        self._requests: deque[WatchRequest] = deque()
+        self._queued_requests: deque[WatchRequest] = deque()
         # Watches by their id on the stream. Ids are never reused, so late responses for an ended watch can be
         # recognized. Servers answer create requests in order.
-        self._creating: dict[int, Subscription] = {}
-        self._live: dict[int, Subscription] = {}
+        self._creating_by_id: dict[int, Subscription] = {}
+        self._live_by_id: dict[int, Subscription] = {}
         self.starting: dict[Subscription, trio.Event] = {}
         """The watches that start at a server's current revision, until a server has created them."""
         # The last member that has told the client to use another endpoint, and the watches that it was
         # serving then.
         self._moved_from = ""
-        self._moved: set[Subscription] = set()
+        self._moved_watches: set[Subscription] = set()
         self._last_id = 0
-        self._progress_wanted = False
+        self._is_progress_wanted = False
         self._is_progress_for_all = False
+        """True if the answer to the next progress request is for all watches."""
         # The unanswered progress requests, and how many answers are still to go to all watches.
-        self._unanswered_progress = self._progress_for_all = 0
-        self._closed = False
-        self._work = trio.Event()
+        self._unanswered_progress = self._progress_owed_to_all = 0
+        self._is_closed = False
+        self._wakeup = trio.Event()
 
     def make(self, request: WatchCreateRequest, timeout: float = math.inf) -> Watch:
         """Return a watch that has not started yet. Raises InvalidRequest if the request is too large."""
@@ -94,11 +95,11 @@ class WatchStreams:
         try:
             while True:
                 while not self._watches:
-                    await self._work.wait()
-                    self._work = trio.Event()
+                    await self._wakeup.wait()
+                    self._wakeup = trio.Event()
                 await self._serve()
         finally:
-            self._closed = True
+            self._is_closed = True
             self._end_all(trio.ClosedResourceError(CLOSED))
 
     async def _serve(self) -> None:
@@ -106,8 +107,8 @@ class WatchStreams:
         link = await self._link.get()
         try:
             error = await self._run_stream(link)
-            if error.reason is Reason.STANDS_ASIDE and self._live:
-                self._moved_from, self._moved = self._link.address, set(self._live.values())
+            if error.reason is Reason.STANDS_ASIDE and self._live_by_id:
+                self._moved_from, self._moved_watches = self._link.address, set(self._live_by_id.values())
         finally:
             self._on_stream_lost()
         self._link.failed(link, error)
@@ -125,7 +126,7 @@ class WatchStreams:
     # Called by watches
 
     def add(self, watch: Subscription) -> None:
-        if self._closed:
+        if self._is_closed:
             watch.end(trio.ClosedResourceError(CLOSED))
             return
         if len(self._watches) >= self._limits.watches_max:
@@ -148,8 +149,8 @@ class WatchStreams:
 
     def ask_progress(self, *, for_all: bool = True) -> None:
         self._is_progress_for_all |= for_all
-        self._progress_wanted = True
-        self._work.set()
+        self._is_progress_wanted = True
+        self._wakeup.set()
 
     # On one stream
 
@@ -159,8 +160,8 @@ class WatchStreams:
         try:
             async with link.stream(WATCH["Watch"], metadata=metadata) as stream:
                 async with trio.open_nursery() as tasks:
-                    tasks.start_soon(self._send, stream)
-                    end = await self._receive(link, stream)
+                    tasks.start_soon(self._send_requests, stream)
+                    end = await self._receive_responses(link, stream)
                     tasks.cancel_scope.cancel()
                 if end.code == errors.UNAUTHENTICATED:
                     raise end  # the link may have to log in again
@@ -168,39 +169,39 @@ class WatchStreams:
         except Status as error:
             return error
 
-    async def _send(self, stream: MessageStream) -> None:
+    async def _send_requests(self, stream: MessageStream) -> None:
         try:
             while True:
-                self._work = trio.Event()
+                self._wakeup = trio.Event()
                 while (request := self._next_request()) is not None:
                     await stream.send(request)
-                await self._work.wait()
+                await self._wakeup.wait()
         except StreamEnded, Status:
-            # `_receive` gets the same error, after the responses that preceded it.
+            # `_receive_responses` gets the same error, after the responses that preceded it.
             return
 
     def _next_request(self) -> WatchRequest | None:
         # Send cancellations first, because they free watch capacity on the server.
-        if self._requests:
-            return self._requests.popleft()
-        if self._progress_wanted and not self._to_create and not self._creating:
+        if self._queued_requests:
+            return self._queued_requests.popleft()
+        if self._is_progress_wanted and not self._to_create and not self._creating_by_id:
             # The server reports progress only for existing watches, so pending creations go first.
             self._unanswered_progress += 1
             if self._is_progress_for_all:
-                self._progress_for_all = self._unanswered_progress
-            self._progress_wanted = self._is_progress_for_all = False
+                self._progress_owed_to_all = self._unanswered_progress
+            self._is_progress_wanted = self._is_progress_for_all = False
             return WatchRequest(progress_request=WatchProgressRequest())
-        if not self._to_create or len(self._creating) >= self._limits.creations_max:
+        if not self._to_create or len(self._creating_by_id) >= self._limits.creations_max:
             return None
         watch = next(iter(self._to_create))
         del self._to_create[watch]
         watch.stage = Stage.CREATING
         self._last_id += 1
         watch.id = self._last_id
-        self._creating[watch.id] = watch
+        self._creating_by_id[watch.id] = watch
         return WatchRequest(create_request=watch.position.create_request(watch.id))
 
-    async def _receive(self, link: Link, stream: MessageStream) -> Status:
+    async def _receive_responses(self, link: Link, stream: MessageStream) -> Status:
         try:
             while True:
                 for response in await stream.receive_all():
@@ -220,22 +221,22 @@ class WatchStreams:
 
     def _dispatch(self, response: WatchResponse) -> None:
         if response.created or (response.canceled and response.watch_id == ALL_WATCHES):
-            self._created(response)
+            self._on_created(response)
         elif response.watch_id == ALL_WATCHES:
             self._deliver_progress(response)
-        elif (live := self._live.get(response.watch_id)) is None:
+        elif (watch := self._live_by_id.get(response.watch_id)) is None:
             # A late response for a watch that was already cancelled.
             return
         elif response.canceled:
-            self._canceled(live, response)
+            self._on_canceled(watch, response)
         else:
-            self._deliver(live, response)
+            self._deliver(watch, response)
 
     def _deliver_progress(self, response: WatchResponse) -> None:
-        is_for_all = self._progress_for_all or not self._unanswered_progress
+        is_for_all = self._progress_owed_to_all or not self._unanswered_progress
         self._unanswered_progress = max(0, self._unanswered_progress - 1)
-        self._progress_for_all = max(0, self._progress_for_all - 1)
-        for watch in list(self._live.values()):
+        self._progress_owed_to_all = max(0, self._progress_owed_to_all - 1)
+        for watch in list(self._live_by_id.values()):
             if is_for_all or watch.wants_all_progress:
                 self._deliver(watch, response)
 
@@ -245,14 +246,14 @@ class WatchStreams:
             watch.position.lost()
             watch.stage = Stage.RESTING
 
-    def _created(self, response: WatchResponse) -> None:
-        watch = self._creating.pop(self._requested_id(response), None)
-        self._work.set()
+    def _on_created(self, response: WatchResponse) -> None:
+        watch = self._creating_by_id.pop(self._requested_id(response), None)
+        self._wakeup.set()
         if watch is None:
             return
         if not response.canceled:
             watch.id = response.watch_id
-            self._live[watch.id] = watch
+            self._live_by_id[watch.id] = watch
             self._link.reached()
             self._attempts.succeeded()
             cluster_id = response.header.cluster_id
@@ -262,7 +263,7 @@ class WatchStreams:
             elif self._may_resume(watch.position, cluster_id):
                 watch.position.cluster_id = cluster_id or watch.position.cluster_id
                 watch.created(response.header.revision)
-                self._settle(watch)
+                self._finish_starting(watch)
             else:
                 self._send_cancel(watch)
                 self._end(watch, HistoryForked(response.header.revision))
@@ -271,6 +272,7 @@ class WatchStreams:
         elif response.cancel_reason.endswith(errors.INVALID_AUTH_TOKEN.text):
             raise errors.INVALID_AUTH_TOKEN.status()
         else:
+            # etcd wraps the reason as "rpc error: code = … desc = REASON".
             reason = response.cancel_reason.partition(" desc = ")[2] or response.cancel_reason
             reason = reason or "the server rejected the watch"
             self._end(watch, WatchCanceled(errors.CANCELLED, reason))
@@ -279,11 +281,16 @@ class WatchStreams:
         """Return the id of the creation that a response answers."""
         # The response to a failed creation has no watch id, and old servers choose their own ids. Such a
         # response belongs to the oldest pending creation.
-        return response.watch_id if response.watch_id in self._creating else next(iter(self._creating), 0)
+        return (
+            response.watch_id
+            if response.watch_id in self._creating_by_id
+            else next(iter(self._creating_by_id), 0)
+        )
 
-    def _needs_ancestors(self, created: WatchResponse) -> bool:
+    def _needs_ancestors(self, response: WatchResponse) -> bool:
         """True if a watch was created in another lineage than its own, whose ancestors are not known yet."""
-        watch, cluster_id = self._creating.get(self._requested_id(created)), created.header.cluster_id
+        watch = self._creating_by_id.get(self._requested_id(response))
+        cluster_id = response.header.cluster_id
         is_moved = watch is not None and differ(watch.position.cluster_id, cluster_id)
         return is_moved and cluster_id != self._lineage.id
 
@@ -294,9 +301,9 @@ class WatchStreams:
         is_known = self._lineage.id == cluster_id
         return is_known and position.next_revision - 1 <= self._lineage.shared_with(position.cluster_id)
 
-    def _canceled(self, watch: Subscription, response: WatchResponse) -> None:
+    def _on_canceled(self, watch: Subscription, response: WatchResponse) -> None:
         """Recreate a watch that the server cancelled, or fail it if its history is compacted."""
-        del self._live[watch.id]
+        del self._live_by_id[watch.id]
         watch.cancellations += 1
         if response.compact_revision:
             self._on_compacted(watch, response.compact_revision)
@@ -310,8 +317,8 @@ class WatchStreams:
     def _on_compacted(self, watch: Subscription, revision: int) -> None:
         """End a watch whose history is compacted. But if the watch was moved away from another member, that
         member may still have the history: then raise Status, which moves the stream back to it."""
-        if watch in self._moved and self._link.address != self._moved_from:
-            self._moved.clear()
+        if watch in self._moved_watches and self._link.address != self._moved_from:
+            self._moved_watches.clear()
             self._link.return_to(self._moved_from)
             raise Status(errors.UNAVAILABLE, "this server cannot resume the watch")
         self._end(watch, Compacted(revision))
@@ -321,21 +328,21 @@ class WatchStreams:
     def _queue_creation(self, watch: Subscription) -> None:
         watch.stage = Stage.WANTED
         self._to_create[watch] = None
-        self._work.set()
+        self._wakeup.set()
 
     def _send_cancel(self, watch: Subscription) -> None:
         """Cancel a watch on the server."""
-        del self._live[watch.id]
-        self._requests.append(WatchRequest(cancel_request=WatchCancelRequest(watch_id=watch.id)))
-        self._work.set()
+        del self._live_by_id[watch.id]
+        self._queued_requests.append(WatchRequest(cancel_request=WatchCancelRequest(watch_id=watch.id)))
+        self._wakeup.set()
 
     def _on_stream_lost(self) -> None:
         """After the stream is lost, queue the watches to be recreated."""
-        self._requests.clear()
-        self._progress_wanted = self._is_progress_for_all = False
-        self._unanswered_progress = self._progress_for_all = 0
-        self._creating.clear()
-        self._live.clear()
+        self._queued_requests.clear()
+        self._is_progress_wanted = self._is_progress_for_all = False
+        self._unanswered_progress = self._progress_owed_to_all = 0
+        self._creating_by_id.clear()
+        self._live_by_id.clear()
         self._to_create.clear()
         for watch in self._watches:
             watch.position.lost()
@@ -350,13 +357,13 @@ class WatchStreams:
 
     def _forget(self, watch: Subscription) -> None:
         self._watches.pop(watch, None)
-        self._moved.discard(watch)
+        self._moved_watches.discard(watch)
         self._to_create.pop(watch, None)
-        if not (self._to_create or self._creating):
+        if not (self._to_create or self._creating_by_id):
             self._attempts.abandoned()
-        self._settle(watch)
+        self._finish_starting(watch)
 
-    def _settle(self, watch: Subscription) -> None:
+    def _finish_starting(self, watch: Subscription) -> None:
         if (is_settled := self.starting.pop(watch, None)) is not None:
             is_settled.set()
 

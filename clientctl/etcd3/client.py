@@ -174,16 +174,16 @@ class Etcd3Client:
     def get(self, key: Data, **options: Any) -> tuple[bytes, KVMetadata] | tuple[None, None]:
         """Return the value and metadata of a key, or (None, None) if it does not exist."""
         response = self.get_response(key, **options)
-        return next(_pairs(response), (None, None))
+        return next(_values_with_metadata(response), (None, None))
 
     def get_prefix_response(self, key_prefix: Data, **options: Any) -> RangeResponse:
         if "key" in options or "range_end" in options:
             raise TypeError("Don't use key or range_end with prefix")
-        return self._read(key_prefix, _end_of(key_prefix), **options)
+        return self._read(key_prefix, _prefix_end(key_prefix), **options)
 
     def get_prefix(self, key_prefix: Data, **options: Any) -> Iterator[tuple[bytes, KVMetadata]]:
         """Return value and metadata of each key with this prefix."""
-        return _pairs(self.get_prefix_response(key_prefix, **options))
+        return _values_with_metadata(self.get_prefix_response(key_prefix, **options))
 
     def get_range_response(self, range_start: Data, range_end: Data, **options: Any) -> RangeResponse:
         return self._read(range_start, range_end, **options)
@@ -192,14 +192,14 @@ class Etcd3Client:
         self, range_start: Data, range_end: Data, **options: Any
     ) -> Iterator[tuple[bytes, KVMetadata]]:
         """Return value and metadata of each key from `range_start` up to but excluding `range_end`."""
-        return _pairs(self.get_range_response(range_start, range_end, **options))
+        return _values_with_metadata(self.get_range_response(range_start, range_end, **options))
 
     def get_all_response(self, **options: Any) -> RangeResponse:
         return self._read(b"\0", b"\0", **options)
 
     def get_all(self, **options: Any) -> Iterator[tuple[bytes, KVMetadata]]:
         """Return value and metadata of each key."""
-        return _pairs(self.get_all_response(**options))
+        return _values_with_metadata(self.get_all_response(**options))
 
     # Writing
 
@@ -231,7 +231,7 @@ class Etcd3Client:
 
     def delete_prefix(self, prefix: Data) -> DeleteRangeResponse:
         with translated():
-            return self._client.execute_delete(delete_request(prefix, range_end=_end_of(prefix)))
+            return self._client.execute_delete(delete_request(prefix, range_end=_prefix_end(prefix)))
 
     def transaction(
         self,
@@ -243,7 +243,7 @@ class Etcd3Client:
         responses. The response to a read is a list of (value, metadata)."""
         reply = self.execute_transaction(compare, success, failure)
         responses: list[Any] = [
-            list(_pairs(response.response_range, reply.header))
+            list(_values_with_metadata(response.response_range, reply.header))
             if response.HasField("response_range")
             else response
             for response in reply.responses
@@ -278,7 +278,7 @@ class Etcd3Client:
             return self.watcher.add_callback(key, callback, **options)
 
     def add_watch_prefix_callback(self, key_prefix: Data, callback: Callback, **options: Any) -> int:
-        return self.add_watch_callback(key_prefix, callback, **options, range_end=_end_of(key_prefix))
+        return self.add_watch_callback(key_prefix, callback, **options, range_end=_prefix_end(key_prefix))
 
     def cancel_watch(self, watch_id: int) -> None:
         self.watcher.cancel(watch_id)
@@ -295,10 +295,10 @@ class Etcd3Client:
         return (event for response in responses for event in response.events), cancel
 
     def watch_prefix_response(self, key_prefix: Data, **options: Any) -> tuple[Iterator[WatchResponse], Any]:
-        return self.watch_response(key_prefix, **options, range_end=_end_of(key_prefix))
+        return self.watch_response(key_prefix, **options, range_end=_prefix_end(key_prefix))
 
     def watch_prefix(self, key_prefix: Data, **options: Any) -> tuple[Iterator[Event], Any]:
-        return self.watch(key_prefix, **options, range_end=_end_of(key_prefix))
+        return self.watch(key_prefix, **options, range_end=_prefix_end(key_prefix))
 
     def watch_once_response(
         self, key: Data, timeout: Duration | None = None, **options: Any
@@ -320,10 +320,10 @@ class Etcd3Client:
     def watch_prefix_once_response(
         self, key_prefix: Data, timeout: Duration | None = None, **options: Any
     ) -> WatchResponse:
-        return self.watch_once_response(key_prefix, timeout, **options, range_end=_end_of(key_prefix))
+        return self.watch_once_response(key_prefix, timeout, **options, range_end=_prefix_end(key_prefix))
 
     def watch_prefix_once(self, key_prefix: Data, timeout: Duration | None = None, **options: Any) -> Event:
-        return self.watch_once(key_prefix, timeout, **options, range_end=_end_of(key_prefix))
+        return self.watch_once(key_prefix, timeout, **options, range_end=_prefix_end(key_prefix))
 
     # Leases and locks
 
@@ -360,8 +360,8 @@ class Etcd3Client:
     @property
     def members(self) -> Iterator[Member]:
         with translated():
-            found = self._client.member_list(consistency="serializable")
-        for member in found.members:
+            response = self._client.member_list(consistency="serializable")
+        for member in response.members:
             yield Member(member.ID, member.name, member.peerURLs, member.clientURLs, self)
 
     def add_member(self, urls: Sequence[str]) -> Member:
@@ -380,9 +380,9 @@ class Etcd3Client:
     def status(self) -> Status:
         """Return the server's status."""
         with translated():
-            found = self._client.status(self._client.endpoints[0])
-        leader = next((member for member in self.members if member.id == found.leader), None)
-        return Status(found.version, found.dbSize, leader, found.raftIndex, found.raftTerm)
+            response = self._client.status(self._client.endpoints[0])
+        leader = next((member for member in self.members if member.id == response.leader), None)
+        return Status(response.version, response.dbSize, leader, response.raftIndex, response.raftTerm)
 
     def defragment(self) -> None:
         with translated():
@@ -391,28 +391,30 @@ class Etcd3Client:
     def hash(self) -> int:
         """Return a checksum of the server's whole database."""
         with translated():
-            found: HashResponse = self._client.call_once(MAINTENANCE["Hash"], HashRequest())
-        return found.hash
+            response: HashResponse = self._client.call_once(MAINTENANCE["Hash"], HashRequest())
+        return response.hash
 
     def create_alarm(self, member_id: int = 0) -> list[Alarm]:
         """Raise the NOSPACE alarm."""
-        return self._alarms(AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=NOSPACE))
+        return self._call_alarm(AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=NOSPACE))
 
     def list_alarms(self, member_id: int = 0, alarm_type: str = "none") -> Iterator[Alarm]:
         kinds = {"none": NONE, "no space": NOSPACE}
         if alarm_type not in kinds:
             raise ValueError(f"alarm_type {alarm_type!r} is not one of {', '.join(kinds)}")
         request = AlarmRequest(action=AlarmRequest.GET, memberID=member_id, alarm=kinds[alarm_type])
-        return iter(self._alarms(request))
+        return iter(self._call_alarm(request))
 
     def disarm_alarm(self, member_id: int = 0) -> list[Alarm]:
         """Clear the NOSPACE alarm."""
-        return self._alarms(AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member_id, alarm=NOSPACE))
+        return self._call_alarm(
+            AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member_id, alarm=NOSPACE)
+        )
 
-    def _alarms(self, request: AlarmRequest) -> list[Alarm]:
+    def _call_alarm(self, request: AlarmRequest) -> list[Alarm]:
         with translated():
-            found: AlarmResponse = self._client.call_once(MAINTENANCE["Alarm"], request)
-        return [Alarm(alarm.alarm, alarm.memberID) for alarm in found.alarms]
+            response: AlarmResponse = self._client.call_once(MAINTENANCE["Alarm"], request)
+        return [Alarm(alarm.alarm, alarm.memberID) for alarm in response.alarms]
 
     def snapshot(self, file_obj: BinaryIO, *, serializable: bool = False) -> None:
         """Write a snapshot of the database to a binary file object. A node without a quorum may lack
@@ -420,8 +422,8 @@ class Etcd3Client:
         with tempfile.TemporaryDirectory() as directory, translated():
             file = Path(directory) / "snapshot.db"
             self._client.save_snapshot(file, consistency="serializable" if serializable else "linearizable")
-            with file.open("rb") as whole:
-                shutil.copyfileobj(whole, file_obj)
+            with file.open("rb") as saved_file:
+                shutil.copyfileobj(saved_file, file_obj)
 
 
 def client(
@@ -441,11 +443,11 @@ def client(
     )
 
 
-def _pairs(
+def _values_with_metadata(
     response: RangeResponse, header: ResponseHeader | None = None
 ) -> Iterator[tuple[bytes, KVMetadata]]:
-    return ((found.value, KVMetadata(found, header or response.header)) for found in response.kvs)
+    return ((pair.value, KVMetadata(pair, header or response.header)) for pair in response.kvs)
 
 
-def _end_of(prefix: Data) -> bytes:
+def _prefix_end(prefix: Data) -> bytes:
     return increment_last_byte(to_bytes(prefix))

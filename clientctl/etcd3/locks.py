@@ -106,6 +106,7 @@ class Lock:
         return replies
 
     def _warn_if_dropped_within(self, held_s: float) -> None:
+        """Warn if this object is garbage collected within `held_s` seconds. 0 cancels the warning."""
         if self._finalizer is not None:
             self._finalizer.detach()
         warn = partial(_warn_if_held, self.name, time.monotonic() + held_s)

@@ -29,9 +29,9 @@ def names_standard_output(path: str | PathLike[str]) -> bool:
     if os.fspath(path) == "-":
         return True
     try:
-        named = os.stat(path)
+        status = os.stat(path)
         # Windows gives all devices and pipes the number 0, so they cannot be told apart.
-        return named.st_ino != 0 and os.path.samestat(named, os.fstat(_STANDARD_OUTPUT))
+        return status.st_ino != 0 and os.path.samestat(status, os.fstat(_STANDARD_OUTPUT))
     except OSError:
         return False
 

@@ -20,7 +20,7 @@ class Waits:
         self.parent: Waits | None = None
         """The waits of another handle, whose cancellation also cancels these waits."""
         self._is_cancelled = False
-        self._running: dict[Callable[[], None], trio.lowlevel.TrioToken] = {}
+        self._interrupts: dict[Callable[[], None], trio.lowlevel.TrioToken] = {}
 
     @property
     def is_cancelled(self) -> bool:
@@ -29,7 +29,7 @@ class Waits:
     def cancel(self) -> None:
         """Safe in any thread, and in a signal handler."""
         self._is_cancelled = True
-        for interrupt, token in self._running.copy().items():
+        for interrupt, token in self._interrupts.copy().items():
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(interrupt)
 
@@ -46,12 +46,12 @@ class Waits:
         owners = (self,) if self.parent is None else (self, self.parent)
 
         def interrupt() -> None:
-            if interrupt in self._running:
+            if interrupt in self._interrupts:
                 scope.deadline = min(scope.deadline, trio.current_time() + grace_s)
 
         def forget() -> None:
             for owner in owners:
-                owner._running.pop(interrupt, None)
+                owner._interrupts.pop(interrupt, None)
 
         def end_wait() -> None:
             forget()
@@ -60,7 +60,7 @@ class Waits:
         with trio.CancelScope() as scope:
             try:
                 for owner in owners:  # register before the check, so that a concurrent `cancel` is not missed
-                    owner._running[interrupt] = trio.lowlevel.current_trio_token()
+                    owner._interrupts[interrupt] = trio.lowlevel.current_trio_token()
                 self.check()
                 yield end_wait
             finally:

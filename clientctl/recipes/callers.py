@@ -23,7 +23,8 @@ class Caller(NamedTuple):
     def of_method(cls, runner: object, helpers: int = 0) -> Caller:
         """Describe the caller of a lock's method. `helpers` is the number of stack frames between that method
         and this function."""
-        frames, frame = [], inspect.currentframe()
+        frames = []
+        frame = inspect.currentframe()
         while frame := frame and frame.f_back:
             frames.append(frame)
         return cls(runner, frames[1 + helpers :])

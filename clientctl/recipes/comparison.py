@@ -93,16 +93,16 @@ class PairReader:
 
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
-        self._read = deque[KeyValue]()
+        self._buffered = deque[KeyValue]()
 
     async def next(self) -> KeyValue | None:
         """Return the next pair, or None at the end. Raises `NotDone`."""
-        while not self._read:
+        while not self._buffered:
             page = await anext(self._pages, None)
             if page is None:
                 return None
-            self._read.extend(page.kvs)
-        return self._read.popleft()
+            self._buffered.extend(page.kvs)
+        return self._buffered.popleft()
 
 
 class _Cursor:
@@ -141,8 +141,8 @@ class Parts:
         self._client = client
         self._selection = selection
         self._timeout = timeout
-        self._past = _Cursor(past or self._read(selection.past_revision, keys_only=False))
-        self._after = _Cursor(self._read(selection.past_revision + 1, keys_only=True))
+        self._past = _Cursor(past or self._reader_at(selection.past_revision, keys_only=False))
+        self._after_past = _Cursor(self._reader_at(selection.past_revision + 1, keys_only=True))
         self._present: _Cursor | None = None
 
     def __repr__(self) -> str:
@@ -152,22 +152,25 @@ class Parts:
         return self
 
     async def __anext__(self) -> Differences:
-        found: list[Difference] = []
+        differences: list[Difference] = []
         size_bytes = 0
         while (difference := await self._next_difference()) is not None:
             size_bytes += len(difference.key) + len(difference.past or b"") + _OPERATION_BYTES
-            if found and (len(found) == REVERT_KEYS_MAX or size_bytes > REVERT_PART_BYTES):
+            if differences and (len(differences) == REVERT_KEYS_MAX or size_bytes > REVERT_PART_BYTES):
                 break
-            found.append(difference)
+            differences.append(difference)
             self.next_key = difference.key + b"\0"
-        if not found:
+        if not differences:
             raise StopAsyncIteration
         selection = self._selection
-        return Differences(selection.key, selection.range_end, selection.past_revision, self.revision, found)
+        return Differences(
+            selection.key, selection.range_end, selection.past_revision, self.revision, differences
+        )
 
     async def _next_difference(self) -> Difference | None:
         """Advance `next_key` to the next selected key, and return its difference."""
-        scope, present = self._selection.scope, await self._present_pairs()
+        scope = self._selection.scope
+        present = await self._present_pairs()
         while self.next_key is not None:
             cursors = (self._past, present) if scope is Scope.EXACT else (self._past,)
             ahead = [await cursor.first_from(self.next_key) for cursor in cursors]
@@ -188,21 +191,20 @@ class Parts:
             return difference.past != difference.present
         if difference.present is not None:
             return False
-        return scope is Scope.MISSING or await self._after.find(difference.key) is None
+        return scope is Scope.MISSING or await self._after_past.find(difference.key) is None
 
     async def _present_pairs(self) -> _Cursor:
         if self._present is None:
             if not self.revision:
-                count = range_request(self._selection.key, self._selection.range_end, count_only=True)
-                self.revision = (
-                    await self._client.execute_range(count, timeout=self._timeout)
-                ).header.revision
+                request = range_request(self._selection.key, self._selection.range_end, count_only=True)
+                reply = await self._client.execute_range(request, timeout=self._timeout)
+                self.revision = reply.header.revision
             self._present = _Cursor(
-                self._read(self.revision, keys_only=self._selection.scope is not Scope.EXACT)
+                self._reader_at(self.revision, keys_only=self._selection.scope is not Scope.EXACT)
             )
         return self._present
 
-    def _read(self, revision: int, *, keys_only: bool) -> PairReader:
+    def _reader_at(self, revision: int, *, keys_only: bool) -> PairReader:
         keys = (self._selection.key, self._selection.range_end or None)
         return PairReader(
             self._client.get_pages(*keys, revision=revision, keys_only=keys_only, timeout=self._timeout)

@@ -88,7 +88,8 @@ class _Cron:
         fields = _MACROS.get(expression.strip().lower(), expression).upper().split()
         if len(fields) not in (5, 6):
             raise self._error("expected five fields: minute, hour, day, month and weekday")
-        self._seconds, self._minutes = fields[0] if fields[5:] else "0", " ".join(fields[-5:])
+        self._seconds = fields[0] if fields[5:] else "0"
+        self._minutes = " ".join(fields[-5:])
         self._offsets = [timedelta(0)]
         if self._seconds != "0":
             offsets = (

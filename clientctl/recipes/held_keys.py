@@ -44,8 +44,8 @@ class HeldKey:
         return not (self.is_deleted or self._is_released() or self.lease.has_ended)
 
     def on_read(self, reply: RangeResponse) -> None:
-        revision = "create_revision" if self.condition.target == Compare.CREATE else "mod_revision"
-        is_held = any(getattr(found, revision) == getattr(self.condition, revision) for found in reply.kvs)
+        field_name = "create_revision" if self.condition.target == Compare.CREATE else "mod_revision"
+        is_held = any(getattr(pair, field_name) == getattr(self.condition, field_name) for pair in reply.kvs)
         if not is_held and self.needs_check:
             self.is_deleted = True
             self.scope.cancel()
@@ -84,7 +84,7 @@ class HeldKeys:
     def guard(self, key: HeldKey) -> Iterator[None]:
         """Cancel the block if the key is deleted; leaving it then raises `LeaseLost`."""
         if (rounds := self._by_ttl.get(key.lease.ttl)) is None:
-            self._nursery().start_soon(self._run, key.lease.ttl)
+            self._nursery().start_soon(self._check_periodically, key.lease.ttl)
             rounds = self._by_ttl[key.lease.ttl] = _Rounds()
         group = rounds.last
         group[key] = None
@@ -100,8 +100,9 @@ class HeldKeys:
         if key.is_deleted:
             raise LeaseLost(errors.NOT_FOUND, f"the holder's key {quoted(key.condition.key)} was deleted")
 
-    async def _run(self, ttl: int) -> None:
-        rounds, began_at = self._by_ttl[ttl], trio.current_time()
+    async def _check_periodically(self, ttl: int) -> None:
+        rounds = self._by_ttl[ttl]
+        began_at = trio.current_time()
         while rounds:
             await trio.sleep_until(began_at + ttl / KEY_CHECKS_PER_TTL / 2)
             began_at = trio.current_time()

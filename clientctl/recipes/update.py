@@ -64,7 +64,8 @@ class UpdateTurns:
             return
         if queue.turns:
             # Only a success shows that waiting is worthwhile. In an outage, all fail within one timeout.
-            queue.moved_at = trio.current_time() if update.is_written else queue.moved_at
+            if update.is_written:
+                queue.moved_at = trio.current_time()
             next(iter(queue.turns.values())).set()
         else:
             del self._queues[key]
@@ -96,9 +97,9 @@ class Update:
         self._key = to_bytes(key)
         self._timeout_s = None if timeout is None else seconds_of(timeout)
         self._deadline: float | None = None
-        self._found = KeyValue()
+        self._read_pair = KeyValue()
         self._conflicts = 0
-        self._pause_s = UPDATE_PAUSE_MIN_S
+        self._pause_bound_s = UPDATE_PAUSE_MIN_S
 
     async def read(self) -> bytes | None:
         """Return the key's value, or None if there is no such key."""
@@ -109,8 +110,8 @@ class Update:
             await self._turns.wait(self._key, self, trio.current_time() + wait_s)
         request = range_request(self._key)
         reply = await self._call(lambda: self._client.execute_range(request, timeout=self._remaining_s()))
-        self._found = reply.kvs[0] if reply.kvs else KeyValue()
-        return self._found.value if reply.kvs else None
+        self._read_pair = reply.kvs[0] if reply.kvs else KeyValue()
+        return self._read_pair.value if reply.kvs else None
 
     async def write(self, value: Data) -> bool:
         """Store `value` and return True, unless the key has changed since `read`. Then pause, and return
@@ -118,9 +119,9 @@ class Update:
         if not isinstance(value, bytes | str):
             raise TypeError(f"the update function must return bytes or str, not {type(value).__name__}")
         self.value = to_bytes(value)
-        unchanged = compare(self._key, "mod", "=", self._found.mod_revision)
-        put = put_request(self._key, self.value, ignore_lease=bool(self._found.lease))
-        if self._ttl is not None and not self._found.lease:
+        unchanged = compare(self._key, "mod", "=", self._read_pair.mod_revision)
+        put = put_request(self._key, self.value, ignore_lease=bool(self._read_pair.lease))
+        if self._ttl is not None and not self._read_pair.lease:
             put.lease = await self._call(partial(self._grant, self._ttl))
         try:
             self.is_written = await self._call(lambda: self._transact(txn_request([unchanged], [put])))
@@ -157,19 +158,20 @@ class Update:
     async def _call[Value](self, execute: Callable[[], Awaitable[Value]]) -> Value:
         """Make one call to a server. Raises `WaitTimeout` if the function and the conflicts have used up the
         timeout, or so much of it that a failed call says nothing about the server."""
-        remaining_s, timeout_s = self._remaining_s(), self._timeout_s
+        remaining_s = self._remaining_s()
+        timeout_s = self._timeout_s
         if remaining_s is None or not timeout_s or remaining_s > timeout_s * UPDATE_FAIR_SHARE:
             return await execute()
         if not remaining_s:
-            raise self._timed_out()
+            raise self._timeout_error()
         try:
             return await execute()
         except NotDone as error:
             if is_outage(error):
-                raise self._timed_out() from None
+                raise self._timeout_error() from None
             raise
 
-    def _timed_out(self) -> WaitTimeout:
+    def _timeout_error(self) -> WaitTimeout:
         causes = f"its function and {self._conflicts} conflicts" if self._conflicts else "its function"
         text = f"the update of {quoted(self._key)} timed out: {causes} used up {self._timeout_s:g} s"
         return WaitTimeout(errors.ABORTED, text)
@@ -180,37 +182,38 @@ class Update:
         except OutcomeUnknown as error:
             # Only etcd needs a retry here. A retry is unsafe for a new key, because the first attempt may
             # have created it, and somebody may have deleted it again.
-            if self._client.has_sessions() or not self._found.mod_revision:
+            if self._client.has_sessions() or not self._read_pair.mod_revision:
                 raise
-            unknown = error
+            first_error = error
         # etcd does not recognize a retry, but the condition lets at most one of the two attempts succeed.
         request.failure.add(request_range=range_request(self._key))
         try:
             reply = await self._client.execute_txn(request, timeout=self._remaining_s())
         except KeyValueError:
-            raise unknown from None
+            raise first_error from None
         if reply.succeeded or any(map(self._is_other_clients_write, reply.responses[0].response_range.kvs)):
             return reply.succeeded
-        raise unknown
+        raise first_error
 
-    def _is_other_clients_write(self, found: KeyValue) -> bool:
-        """True if `found` is the version that directly follows the one read, and is not this update's."""
-        read = self._found
-        is_next = found.create_revision == read.create_revision and found.version == read.version + 1
-        return is_next and found.value != self.value
+    def _is_other_clients_write(self, pair: KeyValue) -> bool:
+        """True if `pair` is the version that directly follows the one read, and is not this update's."""
+        previous = self._read_pair
+        is_next = pair.create_revision == previous.create_revision and pair.version == previous.version + 1
+        return is_next and pair.value != self.value
 
     async def _back_off(self) -> None:
         self._conflicts += 1
-        pause_s, remaining_s = random.uniform(0, self._pause_s), self._remaining_s()
+        pause_s = random.uniform(0, self._pause_bound_s)
+        remaining_s = self._remaining_s()
         if remaining_s is not None and pause_s >= remaining_s:
-            raise self._timed_out()
+            raise self._timeout_error()
         if self._conflicts >= UPDATE_CONFLICTS_MAX:
             text = (
                 f"the update of {quoted(self._key)} failed after {self._conflicts} conflicts with other "
                 "writers"
             )
             raise NotDone(errors.ABORTED, text)
-        self._pause_s = min(2 * self._pause_s, UPDATE_PAUSE_MAX_S)
+        self._pause_bound_s = min(2 * self._pause_bound_s, UPDATE_PAUSE_MAX_S)
         await trio.sleep(pause_s)
 
     def _remaining_s(self) -> float | None:

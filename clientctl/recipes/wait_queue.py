@@ -146,7 +146,7 @@ class KeyQueue:
     lock."""
 
     def __init__(self, client: QueueClient, name: bytes, limits: LeaseLimits, holders: int = 1) -> None:
-        self._holders = holders
+        self._max_holders = holders
         self._name = name
         self.prefix, _ = lock_recipe.keys_of(name)
         self._client = client
@@ -169,9 +169,8 @@ class KeyQueue:
         deadline = trio.current_time() + timeout_s
         attempt = partial(self._acquire_under_one_lease, value, ttl, lease, deadline, timeout_s)
         with waits.wait() as end_wait:
-            async with (
-                attempt() if lease else self._client.outages.restart_on_lease_loss(attempt, deadline) as turn
-            ):
+            block = attempt() if lease else self._client.outages.restart_on_lease_loss(attempt, deadline)
+            async with block as turn:
                 end_wait()
                 yield turn
 
@@ -180,19 +179,20 @@ class KeyQueue:
         self, value: bytes, ttl: int, lease: Lease | None, deadline: float, timeout_s: float
     ) -> AsyncIterator[Turn]:
         async with AsyncExitStack() as stack:
-            owns_lease, reply = lease is None, None
+            owns_lease = lease is None
+            reply = None
             if lease is None:
                 lease, reply = await self._grant(stack, value, ttl, deadline)
             else:
                 stack.enter_context(lease.guard())
             # The deadline only limits the wait for other holders, so a timeout of 0 still takes a free lock.
-            with trio.move_on_at(deadline + TIMEOUT_S) as waiting:
-                entry = await self._entry_of(lease)
+            with trio.move_on_at(deadline + TIMEOUT_S) as wait_scope:
+                entry = await self._get_or_create_entry(lease)
                 entry.users += 1
                 stack.push_async_callback(self._stop_using, entry, owns_lease)
-                if not await self._enter(entry, value, deadline, reply):
-                    await self._wait_for_turn(entry, deadline, waiting)
-            if waiting.cancelled_caught:
+                if not await self._join(entry, value, deadline, reply):
+                    await self._wait_for_turn(entry, deadline, wait_scope)
+            if wait_scope.cancelled_caught:
                 raise WaitTimeout.of(lock_recipe.quoted(self._name), timeout_s)
             if entry.is_lost:
                 raise LeaseLost(errors.NOT_FOUND, ENDED_WHILE_WAITING)
@@ -213,8 +213,8 @@ class KeyQueue:
             if not is_first_attempt:  # in an outage, each `lease_with_txn` would leave a lease to revoke
                 return await stack.enter_async_context(self._client.lease(ttl)), None
             is_first_attempt = False
-            joining = partial(lock_recipe.entry, self._name, value=value)
-            return await stack.enter_async_context(self._client.lease_with_txn(ttl, joining))
+            join_txn_for = partial(lock_recipe.entry, self._name, value=value)
+            return await stack.enter_async_context(self._client.lease_with_txn(ttl, join_txn_for))
 
         return await self._client.outages.retry_transient(attempt, deadline)
 
@@ -232,10 +232,11 @@ class KeyQueue:
                 errors.NOT_FOUND, f"{lock_recipe.quoted(self._name)} was lost before it was released"
             )
 
-    async def _entry_of(self, lease: Lease) -> QueueEntry:
+    async def _get_or_create_entry(self, lease: Lease) -> QueueEntry:
         """Return the entry that other users of the lease already share, or else a new one. If the lease's
         previous entry is being deleted, wait for that first."""
-        key, entries = lock_recipe.key_of(self._name, lease.id), self._client.queue_entries.by_key
+        key = lock_recipe.key_of(self._name, lease.id)
+        entries = self._client.queue_entries.by_key
         while key in entries and entries[key].has_left:
             await entries[key].gone.wait()
         return entries.setdefault(key, QueueEntry(self._client, key, lease, self._limits))
@@ -254,7 +255,7 @@ class KeyQueue:
     async def _transact(self, request: TxnRequest, deadline: float) -> TxnResponse:
         return await self._client.outages.retry_transient(lambda: self._client.execute_txn(request), deadline)
 
-    async def _enter(
+    async def _join(
         self, entry: QueueEntry, value: bytes, deadline: float, reply: TxnResponse | None
     ) -> bool:
         """Create the entry's key, or update its value if it exists. Return whether the key is known to be
@@ -265,17 +266,17 @@ class KeyQueue:
         if reply.succeeded:
             entry.revision = reply.header.revision
             return lock_recipe.is_first(entry.key, reply)
-        found = reply.responses[0].response_range.kvs[0]
-        entry.revision = found.create_revision
-        if found.value != value:
+        existing = reply.responses[0].response_range.kvs[0]
+        entry.revision = existing.create_revision
+        if existing.value != value:
             await self._transact(
                 lock_recipe.change(entry.key, entry.revision, entry.lease.id, value), deadline
             )
         return False
 
-    async def _wait_for_turn(self, entry: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
-        """Wait until the entry is among the holders, or cancel `waiting` if it is not at the deadline. Raises
-        `LeaseLost` if the entry itself was deleted meanwhile."""
+    async def _wait_for_turn(self, entry: QueueEntry, deadline: float, wait_scope: trio.CancelScope) -> None:
+        """Wait until the entry is among the holders, or cancel `wait_scope` if it is not at the deadline.
+        Raises `LeaseLost` if the entry itself was deleted meanwhile."""
 
         async def read(request: RangeRequest) -> RangeResponse:
             reply = await self._client.outages.retry_until_done(lambda: self._client.execute_range(request))
@@ -283,24 +284,24 @@ class KeyQueue:
             return reply
 
         async def wait(keys: Sequence[bytes], start_revision: int) -> None:
-            waiting.deadline = deadline
+            wait_scope.deadline = deadline
             await until_deleted(self._client, keys, start_revision)
 
         try:
-            if self._holders > 1:
-                turn = await self._wait_for_permit(entry, read, wait)
+            if self._max_holders > 1:
+                header = await self._wait_for_permit(entry, read, wait)
             else:
-                turn = await lock_recipe.wait_for_turn(
+                header = await lock_recipe.wait_for_turn(
                     self._name,
                     entry.key,
                     entry.revision,
                     read,
                     lambda key, start: wait([key], start),
-                    self._warn,
+                    self._warn_of_foreign_key,
                 )
         except lock_recipe.Obstructed as error:
             raise InvalidRequest(errors.FAILED_PRECONDITION, str(error)) from None
-        if turn is None:
+        if header is None:
             raise LeaseLost(errors.NOT_FOUND, ENDED_WHILE_WAITING)
 
     async def _wait_for_permit(
@@ -312,23 +313,23 @@ class KeyQueue:
         """Like `lock_recipe.wait_for_turn`, but wait until fewer than `holders` keys are older than the
         entry. A waiter watches only the `holders` keys directly ahead of it, because it cannot get a permit
         until one of those keys is deleted."""
-        nearest = lock_recipe.first(self._name)
-        nearest.max_create_revision, nearest.sort_order = entry.revision, RangeRequest.DESCEND
-        nearest.limit = min(self._holders + 1, sys.maxsize)
+        request = lock_recipe.first(self._name)
+        request.max_create_revision, request.sort_order = entry.revision, RangeRequest.DESCEND
+        request.limit = min(self._max_holders + 1, sys.maxsize)
         while True:
-            reply = await read(nearest)
-            if not reply.kvs or (reply.kvs[0].key, reply.kvs[0].create_revision) != (
-                entry.key,
-                entry.revision,
-            ):
+            reply = await read(request)
+            if not reply.kvs:
                 return None
-            if len(ahead := reply.kvs[1:]) < self._holders:
+            newest = reply.kvs[0]
+            if newest.key != entry.key or newest.create_revision != entry.revision:
+                return None
+            if len(ahead := reply.kvs[1:]) < self._max_holders:
                 return reply.header
-            if foreign_keys := [found.key for found in ahead if not found.lease]:
+            if foreign_keys := [pair.key for pair in ahead if not pair.lease]:
                 raise lock_recipe.Obstructed(self._name, foreign_keys[0])
-            await wait([found.key for found in ahead], reply.header.revision + 1)
+            await wait([pair.key for pair in ahead], reply.header.revision + 1)
 
-    def _warn(self, key: bytes) -> None:
+    def _warn_of_foreign_key(self, key: bytes) -> None:
         log(
             "%s is waiting for the key %s: every key below the name of a lock or an election counts as a "
             "holder",

@@ -22,7 +22,7 @@ from clientctl.threads import mod_wsgi
 from clientctl.threads.promise import Promise
 from clientctl.threads.trio_thread import HeldContext, TrioThread
 
-_closed = partial(ClientClosed, "this client is closed")
+_closed_error = partial(ClientClosed, "this client is closed")
 
 
 class PerProcess[T]:
@@ -49,7 +49,7 @@ class PerProcess[T]:
 
 class _Running:
     def __init__(self, make: Callable[[], Client]) -> None:
-        self.thread = TrioThread(ended=_closed)
+        self.thread = TrioThread(ended=_closed_error)
         self.client: Client | None = None
         self.context = HeldContext(self.thread, partial(self._open, make))
         self.context.over.when_set(self.thread.stop_soon)
@@ -78,30 +78,30 @@ class Background:
         self._finalizer = weakref.finalize(token_of(owner), self._close_dropped)
         self._finalizer.atexit = False
 
-    def _current(self) -> _Running:
+    def _require_running(self) -> _Running:
         if not self._finalizer.alive:
-            raise _closed()
+            raise _closed_error()
         return self._running.get()
 
     @property
     def thread(self) -> TrioThread:
-        return self._current().thread
+        return self._require_running().thread
 
     @property
     def opened(self) -> Promise[Client]:
         """Resolves to the client once it is running, which needs no server."""
-        return self._current().context.value
+        return self._require_running().context.value
 
     @property
     def client(self) -> Client:
         """The client, once it is running."""
-        running = self._current()
+        running = self._require_running()
         return running.client or running.context.value.result()
 
     def check_open(self) -> None:
         """Raise `ClientClosed` if the client is closed or has failed."""
         if not self._finalizer.alive:
-            raise _closed()
+            raise _closed_error()
         if (running := self._running.peek()) is not None:
             running.thread.check_open()
 
@@ -111,7 +111,8 @@ class Background:
         self._finalizer.detach()
         if (running := self._running.peek()) is None:
             return []
-        closed, thread = running.context.leave(), running.thread
+        closed = running.context.leave()
+        thread = running.thread
         return [closed] if thread.is_gone or thread.is_current else [thread.over, closed]
 
     def close(self) -> None:

@@ -130,12 +130,15 @@ class MutexHandle(BaseMutex[Lease]):
         """The latest acquisition, even after its release. Copy the attribute into a local variable before
         using it, because another thread may replace it."""
         super().__init__(timeout, name_of(name))
-        self._client, self._ttl, self._lease, self._holders = client, ttl, lease, holders
+        self._client = client
+        self._ttl = ttl
+        self._lease = lease
+        self._holders = holders
         self._mutexes: dict[TrioThread, Mutex] = {}
         """For each client thread, the Trio mutex that serializes the users of this handle. A forked child has
         its own thread, and so its own mutex."""
 
-    def _current(self) -> Lock | None:
+    def _current_lock(self) -> Lock | None:
         latest = self._acquisition
         return None if latest is None or latest.context.is_left else latest.lock
 
@@ -160,7 +163,7 @@ class MutexHandle(BaseMutex[Lease]):
         self._acquisition = _Acquisition(lock, context)
         return lock
 
-    def _to_release(self) -> HeldContext[LockOnTrio]:
+    def _context_to_release(self) -> HeldContext[LockOnTrio]:
         """Return the context that holds the lock. Raises RuntimeError if it is not acquired."""
         latest = self._acquisition
         if latest is None or latest.context.is_left:
@@ -259,22 +262,22 @@ class QueueHandle:
         self.name = name_of(name)
         self._client = client
         self._options = {"ttl": ttl, "retry_delay": retry_delay, "max_retry_delay": max_retry_delay}
-        self._cached = _QueueOfClient(client.on_trio, client.on_trio.queue(name, **self._options))
-        self._working = Waits()
+        self._cached_queue = _QueueOfClient(client.on_trio, client.on_trio.queue(name, **self._options))
+        self._work_waits = Waits()
 
     def __repr__(self) -> str:
         return repr(self._queue)
 
     @documented_as(Queue.stop)
     def stop(self) -> None:
-        self._working.cancel()
+        self._work_waits.cancel()
 
     @property
     def _queue(self) -> Queue:
         # The Trio client is replaced after a fork, and when an asyncio client is entered again.
-        cached, current = self._cached, self._client.on_trio
+        cached, current = self._cached_queue, self._client.on_trio
         if cached.client is not current:
-            cached = self._cached = _QueueOfClient(current, current.queue(self.name, **self._options))
+            cached = self._cached_queue = _QueueOfClient(current, current.queue(self.name, **self._options))
         return cached.queue
 
 

@@ -35,8 +35,9 @@ class IteratorHandle[T](Closable):
         self._iterator = iterator
         self._owner = owner
         self._items: deque[T] = deque()
-        self._filling = trio.Lock()  # a cancelled step may still be running
+        self._fill_lock = trio.Lock()  # a cancelled step may still be running
         self._steps: list[None] = []
+        """One item for each running step."""
         self._finalize = weakref.finalize(token_of(self), _clean_up, thread, iterator, self._items)
 
     def __repr__(self) -> str:
@@ -66,7 +67,7 @@ class IteratorHandle[T](Closable):
             raise
 
     async def _fill(self) -> None:
-        async with self._filling:
+        async with self._fill_lock:
             if not self._items:
                 self._items.append(await anext(self._iterator))
                 self._discard_if_closed()
@@ -98,12 +99,12 @@ class WatchHandle:
 
     def __init__(self, thread: TrioThread, make: Callable[[], Watch], client: object = None) -> None:
         self._thread = thread
-        self._make = make
+        self._make_watch = make
         self._client = client
         self._watch: Watch | None = None
         self._responses: deque[WatchResponse] = deque()
         self._events: deque[Event] = deque()
-        self._filling = trio.Lock()  # a cancelled read may still be running
+        self._fill_lock = trio.Lock()  # a cancelled read may still be running
         self._blocks = OpenBlocks()
         self._is_closed = self._has_loop = False
 
@@ -130,7 +131,7 @@ class WatchHandle:
     def _on_trio(self) -> Watch:
         """Return the Trio watch, creating it on first use. Must run on the client's thread."""
         if self._watch is None:
-            self._watch = self._make()
+            self._watch = self._make_watch()
         return self._watch
 
     def _begin_block(self) -> None:
@@ -163,10 +164,10 @@ class WatchHandle:
         timeout_s = timeout_of(timeout)
         deadline = trio.current_time() + timeout_s
         try:
-            self._filling.acquire_nowait()
+            self._fill_lock.acquire_nowait()
         except trio.WouldBlock:
             with trio.move_on_at(deadline) as waiting:
-                await self._filling.acquire()
+                await self._fill_lock.acquire()
             if waiting.cancelled_caught:
                 raise WaitTimeout.of("an event", timeout_s) from None
         try:
@@ -178,7 +179,7 @@ class WatchHandle:
         except WaitTimeout:
             raise WaitTimeout.of("an event", timeout_s) from None
         finally:
-            self._filling.release()
+            self._fill_lock.release()
 
     def _has_response(self) -> bool:
         return bool(self._responses) and not self._is_closed

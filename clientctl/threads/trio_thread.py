@@ -62,9 +62,9 @@ class _SharedRun:
 
     def _run(self) -> None:
         try:
-            with ExitStack() as start:
-                start.enter_context(greenlets.signals_kept())
-                trio.run(self._run_forever, start)
+            with ExitStack() as startup_stack:
+                startup_stack.enter_context(greenlets.signals_kept())
+                trio.run(self._run_forever, startup_stack)
         except BaseException as error:
             _SharedRun._current = None
             if not self._started.done():
@@ -74,8 +74,8 @@ class _SharedRun:
             if not isinstance(error, Exception):
                 raise  # the hub passes Ctrl-C and SystemExit on to the main greenlet
 
-    async def _run_forever(self, start: ExitStack) -> None:
-        start.close()
+    async def _run_forever(self, startup_stack: ExitStack) -> None:
+        startup_stack.close()
         self._started.set_result(trio.lowlevel.current_trio_token())
         await trio.sleep_forever()
 
@@ -95,17 +95,17 @@ class TrioThread:
         forks.forget_parents_threads()
         forks.warn_if_uwsgi_will_fork()
         mod_wsgi.leave_signals_to_apache()
-        self._make_ended = ended
+        self._make_ended_error = ended
         self.failure: BaseException | None = None
         """The error that has ended the thread, if any."""
-        self._pending: dict[trio.CancelScope, Callable[[Exception], None]] = {}
+        self._pending_calls: dict[trio.CancelScope, Callable[[Exception], None]] = {}
         """The failure callback of each unfinished call. Whoever removes an entry must report that call's
         result, so that it is reported only once."""
         self._pid = os.getpid()
         self._stopping: trio.Event
         self._nursery: trio.Nursery
         self._call_on_trio: event_loop.CallFromThread
-        self._ident = 0
+        self._thread_id = 0
         self.over: Promise[None] = Promise()
         """Set once the thread has ended."""
         self._is_closing = False
@@ -133,18 +133,18 @@ class TrioThread:
         """Fail everything that is waiting for the thread. Trio may have ended without unwinding its tasks."""
         self.failure = error
         self.over.set(None)
-        self._started.set(error if isinstance(error, Exception) else self._ended())
+        self._started.set(error if isinstance(error, Exception) else self._ended_error())
         for block in list(self._blocks):
             block.ending.set(None)
-        for scope in list(self._pending):
-            self._fail_call(scope, self._ended())
+        for scope in list(self._pending_calls):
+            self._fail_call(scope, self._ended_error())
 
     def _fail_call(self, scope: trio.CancelScope, error: Exception) -> None:
-        if (fail := self._pending.pop(scope, None)) is not None:
+        if (fail := self._pending_calls.pop(scope, None)) is not None:
             fail(error)
 
-    def _ended(self) -> Exception:
-        ended = self._make_ended()
+    def _ended_error(self) -> Exception:
+        ended = self._make_ended_error()
         if self.failure is not None:
             ended.args = (f"the background thread has failed: {self.failure!r}",)
             ended.__cause__ = self.failure
@@ -152,7 +152,7 @@ class TrioThread:
 
     async def _run(self) -> None:
         self._call_on_trio = event_loop.call_from_thread()
-        self._ident = threading.get_ident()
+        self._thread_id = threading.get_ident()
         self._stopping = trio.Event()
         async with trio.open_nursery() as self._nursery:
             self._started.set(None)
@@ -182,7 +182,7 @@ class TrioThread:
     @property
     def is_current(self) -> bool:
         """True on this thread itself, where the garbage collector may run any of the program's finalizers."""
-        return threading.get_ident() == self._ident and not self.over.is_set
+        return threading.get_ident() == self._thread_id and not self.over.is_set
 
     @property
     def was_closed_on_purpose(self) -> bool:
@@ -192,7 +192,7 @@ class TrioThread:
     def check_open(self) -> None:
         """Raise the exception of `ended` if the thread has ended, or is about to."""
         if self._is_closing or self.over.is_set or self.failure is not None:
-            raise self._ended()
+            raise self._ended_error()
 
     def start[T](self, function: Callable[[], Awaitable[T]]) -> Future[T]:
         """Run an async function as a task. Cancelling the returned future cancels the task."""
@@ -200,11 +200,11 @@ class TrioThread:
         scope = trio.CancelScope()
         self._spawn(function, scope, partial(_finish, result), partial(_fail, result))
 
-        def ended(_: Future[T]) -> None:
+        def cancel_task_if_cancelled(_: Future[T]) -> None:
             if result.cancelled():
                 self.call_soon(scope.cancel)
 
-        result.add_done_callback(ended)
+        result.add_done_callback(cancel_task_if_cancelled)
         return result
 
     def _spawn[T](
@@ -222,17 +222,17 @@ class TrioThread:
             # Fail the call only if it was cancelled, or the thread was stopped on purpose. Otherwise the
             # thread is crashing, and `_on_died` will fail the call with the real error.
             if scope.cancel_called or self._stopping.is_set():
-                self._fail_call(scope, self._ended())
+                self._fail_call(scope, self._ended_error())
 
         async def run() -> None:
             try:
                 with scope:
                     finish(await function())
-                    self._pending.pop(scope, None)
+                    self._pending_calls.pop(scope, None)
             except Exception as error:
-                self._fail_call(scope, self._public(error))
+                self._fail_call(scope, self._error_for_caller(error))
             finally:
-                if scope in self._pending:
+                if scope in self._pending_calls:
                     give_up()
 
         def begin() -> None:
@@ -243,18 +243,20 @@ class TrioThread:
 
         # Register the call before checking that the thread is alive. If it dies in between, `_on_died` then
         # finds the call.
-        self._pending[scope] = fail
+        self._pending_calls[scope] = fail
         if not (self.over.is_set or sys.is_finalizing()):
             try:
                 self._call_on_trio(begin)
                 return
             except trio.RunFinishedError:
                 pass  # the thread has ended since the check
-        self._pending.pop(scope, None)
-        raise self._ended()
+        self._pending_calls.pop(scope, None)
+        raise self._ended_error()
 
-    def _public(self, error: Exception) -> Exception:
-        return self._ended() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
+    def _error_for_caller(self, error: Exception) -> Exception:
+        return (
+            self._ended_error() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
+        )
 
     async def begin_closing(self, closing: HeldContext[Any]) -> None:
         """Prepare to close the client, whose own block is `closing`.
@@ -264,9 +266,11 @@ class TrioThread:
         that `ended` returns.
         """
         self._is_closing = True
-        for block in [block for block in self._blocks if block.is_left or not block.value.is_set]:
+        entering_or_left = [block for block in self._blocks if block.is_left or not block.value.is_set]
+        for block in entering_or_left:
             block._end()
-        for block in [block for block in self._blocks if block._leaving.is_set() and block is not closing]:
+        exiting = [block for block in self._blocks if block._leaving.is_set() and block is not closing]
+        for block in exiting:
             await block._exited.wait()
 
     def call_soon(self, function: Callable[[], object]) -> None:
@@ -280,18 +284,18 @@ class TrioThread:
         if self.is_current and not self.is_inherited:
             raise RuntimeError("a finalizer cannot make a blocking call on the client's own thread")
         # Use a plain lock: a future's condition variable would slow a blocking get by several percent.
-        pending = threading.Lock()
-        pending.acquire()
+        result_lock = threading.Lock()
+        result_lock.acquire()
         results: list[T | Exception] = []
 
         def finish(result: T | Exception) -> None:
             results.append(result)
-            pending.release()
+            result_lock.release()
 
         scope = trio.CancelScope()
         try:
-            self._spawn(function, scope, finish, finish)
-            pending.acquire()
+            self._spawn(function, scope, finish=finish, fail=finish)
+            result_lock.acquire()
         except BaseException:
             self.call_soon(scope.cancel)
             raise
@@ -375,12 +379,12 @@ class HeldContext[T]:
         try:
             async with self._manager() as value:
                 self.value.set(value)
-                await self._until_left()
+                await self._wait_until_left()
         finally:
             self.thread._blocks.remove(self)
             self._exited.set()
 
-    async def _until_left(self) -> None:
+    async def _wait_until_left(self) -> None:
         try:
             await self._leaving.wait()
         finally:

@@ -170,7 +170,7 @@ BUGS = {
         "clientctl", "txn_request([unchanged], [put])", "txn_request([], [put])"
     ),
     "semaphore-admits-one-too-many": Bug(
-        "clientctl", "reply.kvs[1:]) < self._holders:", "reply.kvs[2:]) < self._holders:"
+        "clientctl", "reply.kvs[1:]) < self._max_holders:", "reply.kvs[2:]) < self._max_holders:"
     ),
     "claimed-job-counts-as-free": Bug("clientctl", " and not self._is_claimed(position):", ":"),
     "finished-job-drops-its-writes": Bug(
@@ -179,7 +179,9 @@ BUGS = {
     "timed-out-job-counts-as-done": Bug(
         "clientctl", 'job.error = f"timed out after', 'job.is_done, job.error = True, f"timed out after'
     ),
-    "running-job-is-only-withdrawn": Bug("clientctl", ").succeeded and not job.is_claimed:", ").succeeded:"),
+    "running-job-is-only-withdrawn": Bug(
+        "clientctl", "reply.succeeded and not job.is_claimed:", "reply.succeeded:"
+    ),
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining_members and old.role is MemberRole.VOTER:", "if False:"
     ),
@@ -193,7 +195,9 @@ BUGS = {
         "raftd.duties", "if set(before.voters) - set(after.voters):", "if False:"
     ),
     "each-apply-believes-its-own-list": Bug(
-        "clientctl.tools.members", 'listed.declaration if listed.HasField("declaration") else None', "None"
+        "clientctl.tools.members",
+        'member_list.declaration if member_list.HasField("declaration") else None',
+        "None",
     ),
     "older-image-leads-a-cluster-of-its-own": Bug("raftd.node", "if raft.has_split_off:", "if False:"),
     "proxy-returns-to-an-abandoned-cluster": Bug(

@@ -50,11 +50,11 @@ class FalseAlarms(ExitStack):
 
     def silent_endpoint(self) -> None:
         def leave(driver: PipelineDriver) -> None:
-            driver.link.failed(driver._current, errors.NO_ANSWER.status())
+            driver.link.failed(driver._current_link, errors.NO_ANSWER.status())
 
         def wake(real, driver: PipelineDriver) -> None:
             real(driver)
-            if driver._current and self._is_due("the library leaves its endpoint"):
+            if driver._current_link and self._is_due("the library leaves its endpoint"):
                 process = self._world.running
                 self._world.after(self._random.uniform(0, DELAY_S), lambda: process.call(leave, driver))
 

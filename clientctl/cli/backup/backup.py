@@ -44,10 +44,12 @@ lazy from raftd.shared.bolt.reader import NotBolt
 lazy from raftd.shared.errors import without_groups
 
 _BAR_STEPS = 1000
-_LEASES_NAMED = 10
+_LEASES_NAMED_MAX = 10
 
 
-def _parsed(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Parameter, str | None], Any]:
+def _parsing_callback(
+    parse: Callable[[str], Any],
+) -> Callable[[click.Context, click.Parameter, str | None], Any]:
     def callback(context: click.Context, parameter: click.Parameter, text: str | None) -> Any:
         try:
             return None if text is None else parse(text)
@@ -78,34 +80,36 @@ TO_HELP = "The point in time to restore: 2026-03-01T14:32:00Z, 14:32 (local time
 TO = click.option(
     "--to",
     metavar="TIME",
-    callback=_parsed(lambda text: parse_time(text, now_ms())),
+    callback=_parsing_callback(lambda text: parse_time(text, now_ms())),
     help=TO_HELP,
 )
 
 
 GROUP = subgroup(root, "backup")
-_PLACE = combined(click.argument("url"), S3_ENDPOINT)
-_DEFAULT = config.Policy()
+_LOCATION_PARAMETERS = combined(click.argument("url"), S3_ENDPOINT)
+_DEFAULT_POLICY = config.Policy()
 
 
 def _duration_option[Function: Callable[..., Any]](
-    flag: str, default_s: float, about: str, parse: Callable[[str], float]
+    flag: str, default_s: float, help_text: str, parse: Callable[[str], float]
 ) -> Callable[[Function], Function]:
     text = format_duration(default_s)
     name = f"{flag[2:].replace('-', '_')}_s"
-    about = f"{about}; default {text}."
-    return click.option(flag, name, default=text, metavar="DURATION", callback=_parsed(parse), help=about)
+    help_text = f"{help_text}; default {text}."
+    return click.option(
+        flag, name, default=text, metavar="DURATION", callback=_parsing_callback(parse), help=help_text
+    )
 
 
 def _count_option[Function: Callable[..., Any]](
-    flag: str, number: int, about: str
+    flag: str, number: int, help_text: str
 ) -> Callable[[Function], Function]:
-    about = f"{about}; default {number}."
-    return click.option(flag, type=click.IntRange(0), default=number, metavar="N", help=about)
+    help_text = f"{help_text}; default {number}."
+    return click.option(flag, type=click.IntRange(0), default=number, metavar="N", help=help_text)
 
 
 @contextmanager
-def _reported_errors() -> Iterator[None]:
+def _errors_as_not_done() -> Iterator[None]:
     """Turn failures into `NotDone`, which the application prints as one line."""
     try:
         yield
@@ -121,7 +125,7 @@ def opened(url: str, s3_endpoint: str | None) -> Iterator[Repository]:
     """Open a backup for reading, with progress bars on a terminal. Its failures become `NotDone`."""
     refuse_on_windows("reading a backup", click.UsageError)
 
-    with _reported_errors(), ExitStack() as stack:
+    with _errors_as_not_done(), ExitStack() as stack:
         bars: dict[str, Any] = {}
 
         def show(label: str, done: int, total: int) -> None:
@@ -132,6 +136,7 @@ def opened(url: str, s3_endpoint: str | None) -> Iterator[Repository]:
                 bars.clear()
                 bar = click.progressbar(length=_BAR_STEPS, label=f"{label:26}", file=sys.stderr)
                 bars[label] = stack.enter_context(bar)
+                # Fill the bar when its stage ends without an error.
                 stack.push(lambda kind, *_: None if kind else bar.update(_BAR_STEPS - bar.pos))
             bars[label].update(_BAR_STEPS * done // max(total, 1) - bars[label].pos)
 
@@ -139,30 +144,30 @@ def opened(url: str, s3_endpoint: str | None) -> Iterator[Repository]:
 
 
 @subcommand(GROUP, "run")
-@_PLACE
+@_LOCATION_PARAMETERS
 @_duration_option(
-    "--interval", _DEFAULT.interval_s, "How far the backup may lag behind the cluster", parse_interval
+    "--interval", _DEFAULT_POLICY.interval_s, "How far the backup may lag behind the cluster", parse_interval
 )
 @_duration_option(
-    "--snapshot-interval", _DEFAULT.snapshot_interval_s, "Time between snapshots", parse_interval
+    "--snapshot-interval", _DEFAULT_POLICY.snapshot_interval_s, "Time between snapshots", parse_interval
 )
 @_duration_option(
-    "--verify-interval", _DEFAULT.verify_interval_s, "Time between verifications", parse_interval
+    "--verify-interval", _DEFAULT_POLICY.verify_interval_s, "Time between verifications", parse_interval
 )
 @_duration_option(
     "--keep",
-    _DEFAULT.keep_s,
+    _DEFAULT_POLICY.keep_s,
     "Keep every restore point for this long, such as 7d, if --max-size allows",
     partial(described, parse_duration),
 )
-@_count_option("--keep-daily", _DEFAULT.keep_daily, "Keep a snapshot for each of this many days")
-@_count_option("--keep-weekly", _DEFAULT.keep_weekly, "Keep a snapshot for each of this many weeks")
+@_count_option("--keep-daily", _DEFAULT_POLICY.keep_daily, "Keep a snapshot for each of this many days")
+@_count_option("--keep-weekly", _DEFAULT_POLICY.keep_weekly, "Keep a snapshot for each of this many weeks")
 @click.option(
     "--max-size",
     "max_size_bytes",
     metavar="SIZE",
     envvar=config.MAX_SIZE_VARIABLE,
-    callback=_parsed(config.parse_max_size),
+    callback=_parsing_callback(config.parse_max_size),
     help=(
         "Delete the oldest restore points when the backup exceeds this size, such as 20GiB. Defaults to "
         f"{config.MAX_SIZE_VARIABLE} if that is set; otherwise to half of the available space for a "
@@ -173,7 +178,7 @@ def opened(url: str, s3_endpoint: str | None) -> Iterator[Repository]:
 @click.option(
     "--listen-metrics-url",
     metavar="URL",
-    callback=_parsed(_parse_metrics_url),
+    callback=_parsing_callback(_parse_metrics_url),
     help="Serve /metrics at this URL, such as http://127.0.0.1:6381.",
 )
 def _run(
@@ -195,7 +200,7 @@ def _run(
         uploader = Uploader(client, storage, config.Policy(**policy), status, new_timeline=new_timeline)
         await until_signal(lambda: race(lambda: _serve_metrics(listen_metrics_url, status), uploader.run))
 
-    with _reported_errors():
+    with _errors_as_not_done():
         storage = open_storage(url, s3_endpoint)
         with_client(settings, run)
     return DONE
@@ -211,13 +216,13 @@ async def _serve_metrics(address: str | None, status: Status) -> None:
 
 
 @subcommand(GROUP, "list", formats=COLUMN_FORMATS)
-@_PLACE
+@_LOCATION_PARAMETERS
 def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
     """Show which times and revisions can be restored from URL, with the gaps between them."""
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
         require_backup(timelines)
-    spans = [span for timeline in timelines for span in _spans(timeline)]
+    spans = [span for timeline in timelines for span in _span_rows(timeline)]
     if settings.write_out == "json":
         write(replies.json_line(spans))
         return DONE
@@ -236,11 +241,13 @@ def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
     return DONE
 
 
-def _spans(timeline: Timeline) -> Iterator[dict[str, Any]]:
+def _span_rows(timeline: Timeline) -> Iterator[dict[str, Any]]:
     """Yield what can be restored. A gap has no snapshots."""
 
     def row(first: int, last: int, begin: Entry, end: Entry, snapshots: int = 0, size: int = 0) -> Any:
-        checks = [entry.end_ms for entry in timeline.of_kind(VERIFIED) if first <= entry.revision <= last]
+        verified_times_ms = [
+            entry.end_ms for entry in timeline.of_kind(VERIFIED) if first <= entry.revision <= last
+        ]
         return {
             "timeline": timeline.id.number,
             "cluster_id": f"{timeline.id.cluster_id:x}",
@@ -250,7 +257,7 @@ def _spans(timeline: Timeline) -> Iterator[dict[str, Any]]:
             "last_revision": last,
             "snapshots": snapshots,
             "size": size,
-            "verified": format_time(max(checks)) if checks and snapshots else None,
+            "verified": format_time(max(verified_times_ms)) if verified_times_ms and snapshots else None,
             "live": timeline.is_live and last >= timeline.reached and snapshots > 0,
         }
 
@@ -267,7 +274,7 @@ def _spans(timeline: Timeline) -> Iterator[dict[str, Any]]:
 
 
 @subcommand(GROUP, "restore")
-@_PLACE
+@_LOCATION_PARAMETERS
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @TO
 @REVISION
@@ -301,11 +308,12 @@ def _restore(
         for attempts_left in reversed(range(config.RESTORE_ATTEMPTS)):
             timelines = repository.timelines()
             chosen = choose_timeline(timelines, timeline, rev, to)
-            reached = max(timeline.reached for timeline in timelines)
+            highest_revision = max(timeline.reached for timeline in timelines)
             try:
-                restored = _write_moment(repository, chosen, rev, to, file, reached)
+                restored = _write_moment(repository, chosen, rev, to, file, highest_revision)
                 break
             except BackupError:
+                # Try again only if some of the timeline's objects have been deleted meanwhile.
                 if not attempts_left or set(chosen.entries) <= set(repository.entries(chosen.id.folder)):
                     raise
     if timeline is None:
@@ -314,8 +322,8 @@ def _restore(
                 f"timeline {other.id.number} continued after timeline {chosen.id.number} began, until "
                 f"{format_time(other.last_ms)}; if it is the one you want, give --timeline {other.id.number}"
             )
-    _warn(chosen, restored, to)
-    bump = first_revision(reached, now_ms() / 1000) - restored.revision
+    _warn_of_inexact_restore(chosen, restored, to)
+    bump = first_revision(highest_revision, now_ms() / 1000) - restored.revision
     name = shlex.quote(str(file))
     write_line(
         f"{file} has revision {restored.revision} of timeline {chosen.id.number}, "
@@ -329,7 +337,12 @@ def _restore(
 
 
 def _write_moment(
-    repository: Repository, timeline: Timeline, rev: int | None, to: int | None, file: Path, reached: int
+    repository: Repository,
+    timeline: Timeline,
+    rev: int | None,
+    to: int | None,
+    file: Path,
+    highest_revision: int,
 ) -> Restored:
     """Restore the chosen moment into `file`. A state that has failed its verification is restored only if
     --rev asks for it."""
@@ -340,24 +353,25 @@ def _write_moment(
         if rev is None:
             raise Mismatch(f"{error}, and --rev {moment.revision} restores this state anyway") from None
         say(str(error))
-    return restore(repository, timeline, moment, file, reached)
+    return restore(repository, timeline, moment, file, highest_revision)
 
 
 def warn_of_gap(timeline: Timeline, revision: int, to: int) -> None:
     """Warn if `revision`, the last one recorded before `to`, may not have been the cluster's by then."""
-    if doubtful := backdated(timeline, to):
+    if backdated_entries := backdated(timeline, to):
         say(
-            f"the uploader's clock went back before revision {doubtful[0].revision}, so {format_time(to)} "
-            "could also refer to a later state; use --rev to be exact"
+            f"the uploader's clock went back before revision {backdated_entries[0].revision}, so "
+            f"{format_time(to)} could also refer to a later state; use --rev to be exact"
         )
     entries = timeline.of_kind(SNAPSHOT, SEGMENT)
-    seen_ms = max(min(entry.end_ms, to) for entry in entries if entry.begin_ms <= to)
+    last_recorded_ms = max(min(entry.end_ms, to) for entry in entries if entry.begin_ms <= to)
     is_cut_off = revision < entries[-1].revision and not timeline.covers(revision, revision + 1)
-    if to - seen_ms > (0 if is_cut_off else 2 * config.HEARTBEAT_S * 1000):
-        say(f"the backup has no record between {format_time(seen_ms)} and {format_time(to)}")
+    tolerated_ms = 0 if is_cut_off else 2 * config.HEARTBEAT_S * 1000
+    if to - last_recorded_ms > tolerated_ms:
+        say(f"the backup has no record between {format_time(last_recorded_ms)} and {format_time(to)}")
 
 
-def _warn(timeline: Timeline, restored: Restored, to: int | None) -> None:
+def _warn_of_inexact_restore(timeline: Timeline, restored: Restored, to: int | None) -> None:
     for damaged in restored.bypassed:
         say(f"{damaged}; other objects were used instead")
     if to is not None:
@@ -367,17 +381,21 @@ def _warn(timeline: Timeline, restored: Restored, to: int | None) -> None:
             f"users and roles are restored as of {format_time(restored.stale_auth_ms)}; later changes to "
             "them are not included"
         )
-    if guessed := restored.guessed_ttls:
-        some = ", ".join(f"{lease % 2**64:016x}" for lease in sorted(guessed)[:_LEASES_NAMED])
-        more = f" and {len(guessed) - _LEASES_NAMED} more" if len(guessed) > _LEASES_NAMED else ""
+    if guessed_ttls := restored.guessed_ttls:
+        lease_ids = ", ".join(f"{lease % 2**64:016x}" for lease in sorted(guessed_ttls)[:_LEASES_NAMED_MAX])
+        more = (
+            f" and {len(guessed_ttls) - _LEASES_NAMED_MAX} more"
+            if len(guessed_ttls) > _LEASES_NAMED_MAX
+            else ""
+        )
         say(
-            f"the backup has no TTL for lease {some}{more}; to preserve the attached keys, the TTL is set "
-            f"to {max(guessed.values())} s: revoke any leases that are no longer needed"
+            f"the backup has no TTL for lease {lease_ids}{more}; to preserve the attached keys, the TTL is "
+            f"set to {max(guessed_ttls.values())} s: revoke any leases that are no longer needed"
         )
 
 
 @subcommand(GROUP, "verify")
-@_PLACE
+@_LOCATION_PARAMETERS
 @TIMELINE
 def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int | None) -> int:
     """Read every object in URL, replay the backup, and compare it with the HashKV recorded from the cluster.
@@ -387,20 +405,20 @@ def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
         require_backup(timelines)
+        if timeline is not None:
+            timelines = [choose_timeline(timelines, timeline, None, None)]
         results = [
             (candidate.id.number, result)
-            for candidate in (
-                timelines if timeline is None else [choose_timeline(timelines, timeline, None, None)]
-            )
+            for candidate in timelines
             for result in verify(repository, candidate)
         ]
-    problems = dict.fromkeys(str(result) for _, result in results if isinstance(result, BackupError))
+    problems = list(dict.fromkeys(str(result) for _, result in results if isinstance(result, BackupError)))
     for number, result in results:
         if isinstance(result, int):
             write_line(f"revision {result} of timeline {number} matches the cluster's HashKV")
     if not results:
-        problems["the objects are intact, but no HashKV has been recorded yet: keep `backup run` running"] = (
-            None
+        problems.append(
+            "the objects are intact, but no HashKV has been recorded yet: keep `backup run` running"
         )
     for problem in problems:
         say_error(problem)

@@ -24,8 +24,8 @@ lazy from raftd.shared.settings.sources import Given, respelled
 MIRROR_REPORT_S: Final = 30.0
 """How often `make-mirror` prints the number of mirrored keys; the same as etcdctl."""
 
-_PLAINTEXT = "--dest-insecure-transport"
-_OWN_SOURCE = (
+_PLAINTEXT_FLAG = "--dest-insecure-transport"
+_OWN_SOURCE_TEXT = (
     "DESTINATION is the source itself; name the source with --endpoints, or give another --dest-prefix"
 )
 
@@ -67,7 +67,7 @@ def _parse_destination(context: click.Context, parameter: click.Parameter, value
 @click.option("--dest-user", default="", help="Like --user, for DESTINATION.", metavar="NAME[:PASSWORD]")
 @click.option("--dest-password", default="", help="Like --password, for DESTINATION.", metavar="PASSWORD")
 @click.option(
-    _PLAINTEXT,
+    _PLAINTEXT_FLAG,
     is_flag=True,
     flag_value=True,
     default=True,
@@ -111,11 +111,11 @@ def _make_mirror(
                 say=say,
             )
             try:
-                await until_signal(lambda: race(lambda: _report(mirror), mirror.run))
+                await until_signal(lambda: race(lambda: _report_count_periodically(mirror), mirror.run))
             except OwnSource:
-                raise click.UsageError(_OWN_SOURCE) from None
+                raise click.UsageError(_OWN_SOURCE_TEXT) from None
             except InvalidRequest as error:
-                say_error(_explained(error, mirror))
+                say_error(_explain_error(error, mirror))
                 return settings.not_done
         raise Interrupted(f"interrupted; {_resume_hint(mirror)}")
 
@@ -152,7 +152,7 @@ def _destination_client(
         raise click.UsageError(f"DESTINATION: {message}") from None
 
 
-async def _report(mirror: Mirror) -> None:
+async def _report_count_periodically(mirror: Mirror) -> None:
     while True:
         await trio.sleep(MIRROR_REPORT_S)
         write(b"%d\n" % mirror.count)
@@ -164,7 +164,7 @@ def _resume_hint(mirror: Mirror) -> str:
     return "not all keys have been copied"
 
 
-def _explained(error: InvalidRequest, mirror: Mirror) -> str:
+def _explain_error(error: InvalidRequest, mirror: Mirror) -> str:
     if isinstance(error, OtherKeys):
         return (
             f"{error.text}; to resume an earlier mirror with its deletions, give --rev; otherwise delete "

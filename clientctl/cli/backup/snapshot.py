@@ -49,14 +49,14 @@ _SKIP_HASH_CHECK = click.option(
 )
 
 
-def _revision_bump(value: str) -> int:
+def _parse_revision_bump(value: str) -> int:
     try:
         return revision_bump(value)
     except ValueError as error:
         raise click.BadParameter(f"give {error}") from None
 
 
-def _members(value: str) -> str:
+def _parse_members(value: str) -> str:
     try:
         return ",".join(map("=".join, member_urls(value))) if value else ""
     except ValueError as error:
@@ -89,7 +89,8 @@ def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
             f"Warning: {STALE_SNAPSHOT.text}; {unapplied} entries of its own log are not in the snapshot. "
             "To keep those, stop the node and copy its data directory."
         )
-    (say if is_piped else write_line)(f"Snapshot saved at {file}")
+    report = say if is_piped else write_line
+    report(f"Snapshot saved at {file}")
     return DONE
 
 
@@ -104,7 +105,7 @@ def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
     click.option("--name", default="default", help="Name of the new member."),
     click.option(
         "--initial-cluster",
-        type=_members,
+        type=_parse_members,
         default="",
         metavar="NAME=URL,…",
         help=(
@@ -116,7 +117,7 @@ def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
     _SKIP_HASH_CHECK,
     click.option(
         "--bump-revision",
-        type=_revision_bump,
+        type=_parse_revision_bump,
         metavar="REVISIONS",
         help=(
             "Skip ahead by this many revisions, so that none is reused: auto, or a number larger than the "
@@ -156,10 +157,10 @@ def _restore(
         command.append("--skip-hash-check")
     if bump_revision is not None or settings.as_etcdctl:
         command.append(f"--bump-revision={bump_revision or 0}")
-    ended = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
-    if ended.returncode:
-        message = ended.stderr.strip() if ended.returncode > 0 else ""
-        say_error(message or f"the restore {describe_exit(ended.returncode)}; run it again")
+    result = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
+    if result.returncode:
+        message = result.stderr.strip() if result.returncode > 0 else ""
+        say_error(message or f"the restore {describe_exit(result.returncode)}; run it again")
         return settings.not_done
     write_line(f"Restored {file} into {data_dir}")
     return DONE
@@ -179,15 +180,15 @@ class _Summary:
 def _status(settings: Settings, file: Path, skip_hash_check: bool) -> int:
     """Check the snapshot in FILE, and show its checksum, revision, number of rows and size."""
     try:
-        found = _summary(file)
+        summary = _summarize(file)
         if not (skip_hash_check or settings.as_etcdctl):
             checked_digest(file)
     except (OSError, NotBolt) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         say_error(f"{file} is not a snapshot: {reason}")
         return settings.not_done
-    row = [f"{found.hash:x}", str(found.revision), str(found.keys), format_size(found.size_bytes)]
-    numbers = (found.hash, found.revision, found.keys, found.size_bytes)
+    row = [f"{summary.hash:x}", str(summary.revision), str(summary.keys), format_size(summary.size_bytes)]
+    numbers = (summary.hash, summary.revision, summary.keys, summary.size_bytes)
 
     def fields() -> bytes:
         return as_lines(map(field, ("Hash", "Revision", "Keys", "Size"), numbers, strict=True))
@@ -202,10 +203,11 @@ def _status(settings: Settings, file: Path, skip_hash_check: bool) -> int:
     return DONE
 
 
-def _summary(path: Path) -> _Summary:
+def _summarize(path: Path) -> _Summary:
     """Read the whole file to compute the same checksum as etcdctl. Raises OSError or NotBolt."""
     size_bytes = path.stat().st_size
-    size_bytes -= _DIGEST_BYTES if size_bytes % _PAGE_BYTES == _DIGEST_BYTES else 0
+    if size_bytes % _PAGE_BYTES == _DIGEST_BYTES:  # the file ends with a digest
+        size_bytes -= _DIGEST_BYTES
     checksum = revision = keys = 0
     with BoltFile(path, size_bytes) as file:
         for bucket in file.buckets():

@@ -35,14 +35,14 @@ CHECK_DELETED_KEYS: Final = 2000
 CHECK_PROGRESS_S: Final = 1.0
 """A check shows its progress on a terminal this often."""
 
-_LOADS = {
+_LOAD_ALIASES = {
     **{name: name for name in PERF_LOADS},
     "small": "s",
     "medium": "m",
     "large": "l",
     "xLarge": "xl",
 }
-_MEMORY = "process_resident_memory_bytes"
+_MEMORY_METRIC = "process_resident_memory_bytes"
 _PERF_BYTES = (256, 1024)
 _DATASCALE_BYTES = (512, 512)
 """The size of a key (without the prefix) and of a value."""
@@ -53,11 +53,11 @@ _CPU_SATURATED = 0.9
 GROUP = subgroup(root, "check")
 
 
-def _flags(prefix: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
+def _check_options(prefix: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
     return combined(
         click.option(
             "--load",
-            type=click.Choice(list(_LOADS)),
+            type=click.Choice(list(_LOAD_ALIASES)),
             default="s",
             help="Size of the workload, from small to extra large.",
             metavar="s|m|l|xl",
@@ -80,7 +80,7 @@ def _parse_prefix(context: click.Context, parameter: click.Parameter, value: str
 
 
 @subcommand(GROUP, "perf")
-@_flags("/etcdctl-check-perf/")
+@_check_options("/etcdctl-check-perf/")
 def _perf(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto_defrag: bool) -> int:
     """Write for a minute and check the cluster's performance. Exits with 1 if it is too slow.
 
@@ -88,7 +88,7 @@ def _perf(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto
     least 90 % of the writes must complete, each within 0.5 s, with a standard deviation of at most 0.1 s. The
     keys are deleted afterwards.
     """
-    workload = PERF_LOADS[_LOADS[load]]
+    workload = PERF_LOADS[_LOAD_ALIASES[load]]
 
     async def check(client: Client) -> bool:
         keys = _Keys(client, prefix, _PERF_BYTES, auto_compact, auto_defrag)
@@ -107,10 +107,11 @@ def _report_verdict(measured: Measured, load: Load) -> bool:
     """Print the result of each criterion in etcdctl's wording. Returns True if all pass."""
     speed, slowest_s, deviation_s = measured.writes_per_s, measured.slowest_s, measured.deviation_s
     is_fast = speed > PERF_SHARE_MIN * load.writes_per_s
-    is_latency_ok, is_steady = slowest_s <= PERF_SLOWEST_MAX_S, deviation_s <= PERF_DEVIATION_MAX_S
+    is_latency_ok = slowest_s <= PERF_SLOWEST_MAX_S
+    is_steady = deviation_s <= PERF_DEVIATION_MAX_S
     has_passed = is_fast and is_latency_ok and is_steady and not measured.errors
     lines = [
-        *_errors(measured),
+        *_error_lines(measured),
         f"PASS: Throughput is {int(speed) + 1} writes/s"
         if is_fast
         else f"FAIL: Throughput too low: {int(speed) + 1} writes/s",
@@ -120,14 +121,14 @@ def _report_verdict(measured: Measured, load: Load) -> bool:
         f"PASS: Stddev is {deviation_s:f}s" if is_steady else f"Stddev too high: {deviation_s:f}s",
         "PASS" if has_passed else "FAIL",
     ]
-    _show(*lines)
+    _print_lines(*lines)
     if not has_passed and measured.cpu_utilization > _CPU_SATURATED:
         say("clientctl itself was CPU-bound, so the cluster may be faster than these results suggest.")
     return has_passed
 
 
 @subcommand(GROUP, "datascale")
-@_flags("/etcdctl-check-datascale/")
+@_check_options("/etcdctl-check-datascale/")
 def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto_defrag: bool) -> int:
     """Write many keys, and show how much the first endpoint's memory use grows. Name a node, not a proxy.
 
@@ -138,37 +139,37 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
         raise click.UsageError(
             "this check reads a server's metrics directly; run it on a node, without --dir"
         )
-    workload = DATASCALE_LOADS[_LOADS[load]]
+    workload = DATASCALE_LOADS[_LOAD_ALIASES[load]]
 
     async def check(client: Client) -> bool:
         networks = networks_of(settings.plaintext_networks)
         keys = _Keys(client, prefix, _DATASCALE_BYTES, auto_compact, auto_defrag)
         await keys.require_empty(settings)
-        before = await read_metric(settings.endpoints[0], _MEMORY, settings.tls, networks)
-        _show(
+        bytes_before = await read_metric(settings.endpoints[0], _MEMORY_METRIC, settings.tls, networks)
+        _print_lines(
             f"Start data scale check for work load [{workload.keys} key-value pairs, {sum(_DATASCALE_BYTES)} "
             f"bytes per key-value, {workload.clients} concurrent clients]."
         )
         measured = await keys.write(workload)
         try:
-            after = await read_metric(settings.endpoints[0], _MEMORY, settings.tls, networks)
+            bytes_after = await read_metric(settings.endpoints[0], _MEMORY_METRIC, settings.tls, networks)
         finally:
             await keys.delete()
-        verdict = f"PASS: Approximate system memory used : {(after - before) / (1 << 20):.2f} MB."
-        _show(*(_errors(measured) or [verdict]))
+        verdict = f"PASS: Approximate system memory used : {(bytes_after - bytes_before) / (1 << 20):.2f} MB."
+        _print_lines(*(_error_lines(measured) or [verdict]))
         return not measured.errors
 
     return DONE if with_client(settings, check, writes=True) else NEGATIVE
 
 
-def _errors(measured: Measured) -> list[str]:
+def _error_lines(measured: Measured) -> list[str]:
     if not measured.errors:
         return []
     counts = [f"FAIL: ERROR({text}) -> {number}" for text, number in measured.errors.items()]
     return ["FAIL: too many errors", *counts]
 
 
-def _show(*lines: str) -> None:
+def _print_lines(*lines: str) -> None:
     write("".join(f"{line}\n" for line in lines).encode("utf-8", "surrogateescape"))
 
 
@@ -189,14 +190,17 @@ class _Keys:
     async def require_empty(self, settings: Settings) -> None:
         """Raise `NotDone` if keys with the prefix already exist, because the check would delete them."""
         if (await self.client.get(self.prefix, prefix=True, limit=1, keys_only=True)).kvs:
-            shown = os.fsdecode(self.prefix)
-            text = f'prefix "{shown}" has keys. Delete them first: {settings.how_to_delete(shown)}'
+            prefix_text = os.fsdecode(self.prefix)
+            text = (
+                f'prefix "{prefix_text}" has keys. Delete them first: {settings.how_to_delete(prefix_text)}'
+            )
             raise NotDone(errors.FAILED_PRECONDITION, text)
 
     async def write(self, load: Load) -> Measured:
         """Write random keys. When interrupted, delete them and raise `Interrupted`."""
         key_bytes, value_bytes = self.sizes
-        value, measured = bytes(value_bytes), Measured()
+        value = bytes(value_bytes)
+        measured = Measured()
 
         def put() -> Awaitable[object]:
             return self.client.put(self.prefix + b"%0*d" % (key_bytes, random.getrandbits(63)), value)
@@ -214,25 +218,25 @@ class _Keys:
         """Delete the keys, then compact and defragment if requested."""
         revision = await self._delete_all()
         if self.auto_compact:
-            _show(f"Compacting with revision {revision}")
+            _print_lines(f"Compacting with revision {revision}")
             await self.client.compact(revision, physical=True, timeout=CHECK_CLEANUP_S)
-            _show(f"Compacted with revision {revision}")
+            _print_lines(f"Compacted with revision {revision}")
         if self.auto_defrag:
             for endpoint in self.client.endpoints:
-                _show(f'Defragmenting "{endpoint}"')
+                _print_lines(f'Defragmenting "{endpoint}"')
                 await self.client.defragment(endpoint, timeout=CHECK_CLEANUP_S)
-                _show(f'Defragmented "{endpoint}"')
+                _print_lines(f'Defragmented "{endpoint}"')
 
     async def _delete_all(self) -> int:
         """Delete the keys in batches, because one large delete would stall the cluster. Returns the final
         revision."""
         while True:
-            found = await self.client.get(
+            reply = await self.client.get(
                 self.prefix, prefix=True, limit=CHECK_DELETED_KEYS, keys_only=True, timeout=CHECK_CLEANUP_S
             )
-            if not found.kvs:
-                return found.header.revision
-            first, last = found.kvs[0].key, found.kvs[-1].key
+            if not reply.kvs:
+                return reply.header.revision
+            first, last = reply.kvs[0].key, reply.kvs[-1].key
             await self.client.delete(first, range_end=last + b"\0", timeout=CHECK_CLEANUP_S)
 
 

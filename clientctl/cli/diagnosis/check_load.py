@@ -72,7 +72,8 @@ async def write_all(put: Callable[[], Awaitable[object]], load: Load, measured: 
 
     Each write has a scheduled time. If all clients are busy then, it starts as soon as one is free.
     """
-    start, processor_start = trio.current_time(), time.process_time()
+    start = trio.current_time()
+    processor_start = time.process_time()
     numbers = count()
 
     async def client() -> None:

@@ -61,8 +61,8 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     """
     if directory is None and not _names_cluster():
         directory = _default_directory()
-    found, settings = _fetch_status(settings, directory)
-    diagnosis = _diagnose(found, directory, accepts_no_backup=no_backup)
+    status, settings = _fetch_status(settings, directory)
+    diagnosis = _diagnose(status, directory, accepts_no_backup=no_backup)
     # Remedies are commands, which need the right flags and paths to work where the user is.
     place = place_of(settings) if directory is None else place_beside(directory)
     problems = [problem._replace(remedy=place.format(problem.remedy)) for problem in diagnosis.problems]
@@ -91,18 +91,18 @@ def _default_directory() -> Path | None:
 def _fetch_status(settings: Settings, directory: Path | None) -> tuple[ClusterStatus, Settings]:
     """Return all that is known about the cluster, and the settings with which it was reached."""
     if directory is not None and not IS_WINDOWS and (directory / "cluster.toml").exists():
-        found = _fetch_over_ssh(directory)
+        status = _fetch_over_ssh(directory)
         settings = settings._replace(cert=str(directory / "root/client.crt"))
     else:
         settings_file = "" if directory is None else str(directory / _OPERATORS_SETTINGS)
         settings = settings_of(click.get_current_context(), settings_file)
-        found = _fetch_directly(settings)
+        status = _fetch_directly(settings)
     # The servers cannot report these facts about the caller.
     if settings.cert:
-        found.own_warning = _expiry_warning(settings.cert)
-        found.own_lists = _revocation_lists_beside(settings.cert)
-    found.is_run_by_hand = directory is None and _is_local(found) and not os.path.exists(_SERVICE_SETTINGS)
-    return found, settings
+        status.own_warning = _expiry_warning(settings.cert)
+        status.own_lists = _revocation_lists_beside(settings.cert)
+    status.is_run_by_hand = directory is None and _is_local(status) and not os.path.exists(_SERVICE_SETTINGS)
+    return status, settings
 
 
 def _fetch_over_ssh(directory: Path) -> ClusterStatus:
@@ -114,12 +114,12 @@ def _fetch_over_ssh(directory: Path) -> ClusterStatus:
 
 def _fetch_directly(settings: Settings) -> ClusterStatus:
     # Do not log in: that needs a quorum, and `doctor` must work without one.
-    found = with_client(settings._replace(user="", password=""), fetch_status_with_paths)
+    status = with_client(settings._replace(user="", password=""), fetch_status_with_paths)
     if not IS_WINDOWS:
-        found.machine_problems = list(examine_this_machine())
+        status.machine_problems = list(examine_this_machine())
         if not _names_cluster():
-            found.machine_problems += examine_protection(found)
-    return found
+            status.machine_problems += examine_protection(status)
+    return status
 
 
 def _revocation_lists_beside(certificate: str) -> list[RevocationList]:
@@ -140,30 +140,30 @@ def _expiry_warning(path: str) -> str:
     )
 
 
-def _is_local(found: ClusterStatus) -> bool:
+def _is_local(status: ClusterStatus) -> bool:
     """True if the members serve only their own machine."""
-    urls = [url for member in found.members for url in member.client_urls]
+    urls = [url for member in status.members for url in member.client_urls]
     return bool(urls) and all(is_loopback(host_of(url)) for url in urls)
 
 
 # Diagnosing
 
 
-def _diagnose(found: ClusterStatus, directory: Path | None, *, accepts_no_backup: bool) -> Diagnosis:
+def _diagnose(status: ClusterStatus, directory: Path | None, *, accepts_no_backup: bool) -> Diagnosis:
     """Diagnose the cluster. A missing backup is a problem, unless the user accepts that or has evidently not
     set one up."""
     if accepts_no_backup:
-        return diagnose(found, expects_backup=False)
-    if not _is_meant_to_have_no_backup(found, directory):
-        return diagnose(found, expects_backup=True)
-    diagnosis = diagnose(found, expects_backup=False)
+        return diagnose(status, expects_backup=False)
+    if not _is_meant_to_have_no_backup(status, directory):
+        return diagnose(status, expects_backup=True)
+    diagnosis = diagnose(status, expects_backup=False)
     return diagnosis._replace(summary=f"{diagnosis.summary} No backup is set up.")
 
 
-def _is_meant_to_have_no_backup(found: ClusterStatus, directory: Path | None) -> bool:
-    if any(report.HasField("backup_age_ms") for _, report in found.servers()):
+def _is_meant_to_have_no_backup(status: ClusterStatus, directory: Path | None) -> bool:
+    if any(report.HasField("backup_age_ms") for _, report in status.servers()):
         return False
-    if directory is None and _is_local(found) and not os.path.exists(_BACKUP_SETTINGS):
+    if directory is None and _is_local(status) and not os.path.exists(_BACKUP_SETTINGS):
         return True  # somebody is trying raftd out
     if IS_WINDOWS or (directory is None and _names_cluster()):
         return False  # we have no description of this cluster

@@ -83,18 +83,19 @@ def _status(settings: Settings, cluster: bool) -> int:
     for response in responses:
         if response.error:
             say(f"Failed to get the status of endpoint {response.endpoint} ({response.error})")
-    found = [(response.endpoint, response.status) for response in responses if response.status]
+    statuses = [(response.endpoint, response.status) for response in responses if response.status]
 
     def fields() -> bytes:
-        return b"".join(status_lines(*pair) for pair in found)
+        return b"".join(status_lines(*pair) for pair in statuses)
 
-    headings, rows = list(replies.STATUS_HEADINGS), [replies.status_row(*pair) for pair in found]
+    headings = list(replies.STATUS_HEADINGS)
+    rows = [replies.status_row(*pair) for pair in statuses]
     if any(response.name for response in responses):
         # Scripts select the fields of the simple format by position, so in that format the name comes last.
-        at = headings.index("ID") + 1 if settings.write_out == "table" else len(headings)
-        headings.insert(at, "NAME")
+        name_column = headings.index("ID") + 1 if settings.write_out == "table" else len(headings)
+        headings.insert(name_column, "NAME")
         for row, response in zip(rows, [response for response in responses if response.status], strict=True):
-            row.insert(at, printable(response.name.encode()))
+            row.insert(name_column, printable(response.name.encode()))
     write_rows(
         settings,
         headings,
@@ -106,10 +107,10 @@ def _status(settings: Settings, cluster: bool) -> int:
 
 
 def _status_json(response: _Response) -> dict[str, Any]:
-    shown = {"Endpoint": response.endpoint, "Status": replies.json_value(response.status)}
+    fields = {"Endpoint": response.endpoint, "Status": replies.json_value(response.status)}
     if response.name:
-        shown["Name"] = response.name
-    return {**shown, "Counters": response.counters} if response.counters else shown
+        fields["Name"] = response.name
+    return {**fields, "Counters": response.counters} if response.counters else fields
 
 
 @subcommand(GROUP, "health", formats=ROW_FORMATS)
@@ -164,12 +165,12 @@ async def _active_alarms(client: ClusterCalls, endpoint: str) -> str:
 
 
 def _health_json(response: _Response) -> dict[str, Any]:
-    shown = {
+    fields = {
         "endpoint": response.endpoint,
         "health": not response.error,
         "took": replies.duration(response.took_s),
     }
-    return {**shown, "error": response.error} if response.error else shown
+    return {**fields, "error": response.error} if response.error else fields
 
 
 @subcommand(GROUP, "hashkv", formats=ROW_FORMATS)
@@ -185,17 +186,17 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     for response in responses:
         if response.error:
             say(f"Failed to get the hash of endpoint {response.endpoint} ({response.error})")
-    found = [(response.endpoint, response.hash) for response in responses if response.hash]
+    hashes = [(response.endpoint, response.hash) for response in responses if response.hash]
 
     def fields() -> bytes:
-        return b"".join(hash_lines(*pair) for pair in found)
+        return b"".join(hash_lines(*pair) for pair in hashes)
 
     write_rows(
         settings,
         ("ENDPOINT", "HASH"),
-        [[endpoint, str(reply.hash)] for endpoint, reply in found],
+        [[endpoint, str(reply.hash)] for endpoint, reply in hashes],
         json=lambda: [
-            {"Endpoint": endpoint, "HashKV": replies.json_value(reply)} for endpoint, reply in found
+            {"Endpoint": endpoint, "HashKV": replies.json_value(reply)} for endpoint, reply in hashes
         ],
         fields=fields,
     )
@@ -208,9 +209,9 @@ async def servers(client: ClusterCalls, settings: Settings, *, cluster: bool) ->
         return settings.endpoints
 
     # Checking each member's state must work without a quorum.
-    listed = await client.member_list(consistency="serializable")
+    member_list = await client.member_list(consistency="serializable")
     return urls_to_each_member(
-        [(member.ID, member.clientURLs) for member in listed.members], listed.header.cluster_id
+        [(member.ID, member.clientURLs) for member in member_list.members], member_list.header.cluster_id
     )
 
 

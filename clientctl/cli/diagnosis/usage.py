@@ -51,26 +51,26 @@ def _top(settings: Settings, cluster: bool, sort: str | None, limit: int, once: 
 
     async def show(client: Client) -> int:
         endpoints = await servers(client, settings, cluster=cluster)
-        answers = await _ask(client, endpoints, limit, must_succeed=True)
+        answers = await _ask_all(client, endpoints, limit, must_succeed=True)
         while is_live:
-            _redraw(_tables(answers, sort, limit))
+            _redraw(_format_tables(answers, sort, limit))
             await trio.sleep(REFRESH_S)
-            answers = await _ask(client, endpoints, limit, must_succeed=False)
-        failed = {endpoint: answer for endpoint, answer in answers.items() if isinstance(answer, str)}
-        for endpoint, reason in failed.items():
+            answers = await _ask_all(client, endpoints, limit, must_succeed=False)
+        failures = {endpoint: answer for endpoint, answer in answers.items() if isinstance(answer, str)}
+        for endpoint, reason in failures.items():
             say(f"Failed to get the usage of endpoint {endpoint} ({reason})")
             del answers[endpoint]
         write(
             _top_json(answers, sort)
             if settings.write_out == "json"
-            else _tables(answers, sort, limit).encode()
+            else _format_tables(answers, sort, limit).encode()
         )
-        return settings.not_done if failed else DONE
+        return settings.not_done if failures else DONE
 
     return with_client(settings, lambda client: until_signal(lambda: show(client))) or DONE
 
 
-async def _ask(client: Client, endpoints: Sequence[str], rows: int, *, must_succeed: bool) -> _Answers:
+async def _ask_all(client: Client, endpoints: Sequence[str], rows: int, *, must_succeed: bool) -> _Answers:
     """Ask all endpoints concurrently. With `must_succeed`, raise an error if none answers."""
     answers: _Answers = dict.fromkeys(endpoints, "")
     failures: list[KeyValueError] = []
@@ -104,17 +104,19 @@ def _measures(row: ClientUsage | PrefixUsage) -> dict[str, float]:
 def _ranked(rows: Sequence[Any], sort: str | None) -> list[Any]:
     """Sort rows by the measure `sort`. Without one, sort each row by the measure in which it comes closest to
     the maximum, so that the top row of every measure is near the top."""
-    measured = [_measures(row) for row in rows]
-    highest = {name: max((measures[name] for measures in measured), default=0) or 1 for name in _MEASURES}
+    measures_by_row = [_measures(row) for row in rows]
+    highest = {
+        name: max((measures[name] for measures in measures_by_row), default=0) or 1 for name in _MEASURES
+    }
 
     def rank(index: int) -> list[float]:
-        shares = [measured[index][name] / highest[name] for name in ((sort,) if sort else _MEASURES)]
-        return [max(shares), measured[index]["calls"]]
+        shares = [measures_by_row[index][name] / highest[name] for name in ((sort,) if sort else _MEASURES)]
+        return [max(shares), measures_by_row[index]["calls"]]
 
     return [rows[index] for index in sorted(range(len(rows)), key=rank, reverse=True)]
 
 
-def _tables(answers: _Answers, sort: str | None, limit: int) -> str:
+def _format_tables(answers: _Answers, sort: str | None, limit: int) -> str:
     parts = []
     for endpoint, answer in answers.items():
         if isinstance(answer, str):
@@ -131,35 +133,40 @@ def _tables(answers: _Answers, sort: str | None, limit: int) -> str:
 
 
 def _client_row(client: ClientUsage) -> list[str]:
-    name = client.name + (
-        f" at {client.address}" if client.address and not client.name.endswith(client.address) else ""
-    )
-    name += f" via {', '.join(client.via)}" if client.via else ""
+    name = client.name
+    if client.address and not name.endswith(client.address):
+        name += f" at {client.address}"
+    if client.via:
+        name += f" via {', '.join(client.via)}"
     sizes = (
         format_size(round(client.received_bytes_per_second)),
         format_size(round(client.sent_bytes_per_second)),
     )
     counts = [f"{count:,}" for count in (client.in_flight, client.watches, client.connections)]
     return [
-        _rate(client.calls_per_second),
+        _format_rate(client.calls_per_second),
         *sizes,
         *counts,
-        _rate(client.refusals_per_second),
+        _format_rate(client.refusals_per_second),
         printable(name.encode()),
     ]
 
 
 def _prefix_row(usage: PrefixUsage) -> list[str]:
-    figures = _rate(usage.calls_per_second), format_size(round(usage.bytes_per_second)), f"{usage.watches:,}"
+    figures = (
+        _format_rate(usage.calls_per_second),
+        format_size(round(usage.bytes_per_second)),
+        f"{usage.watches:,}",
+    )
     return [
         *figures,
-        _rate(usage.refusals_per_second),
+        _format_rate(usage.refusals_per_second),
         printable(usage.prefix),
         printable(usage.client.encode()),
     ]
 
 
-def _rate(per_second: float) -> str:
+def _format_rate(per_second: float) -> str:
     return f"{per_second:.1f}" if 0 < per_second < 10 else f"{per_second:,.0f}"
 
 
@@ -222,7 +229,7 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
     """
     if not separator:
         raise click.UsageError("--separator is empty; give the text that ends a folder's name, such as /")
-    hidden = sys.stderr is None or not sys.stderr.isatty()
+    hides_progress = sys.stderr is None or not sys.stderr.isatty()
     bar = click.progressbar(length=_BAR_STEPS, label="Measuring", file=sys.stderr)
 
     def measure(progress: Callable[[float], None]) -> Any:
@@ -233,7 +240,7 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
         }
         return with_client(settings, lambda client: client.sizes(os.fsencode(prefix), **arguments))
 
-    if hidden:
+    if hides_progress:
         folders = measure(lambda done: None)
     else:
         with bar:
@@ -247,18 +254,19 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
         return DONE
 
     def row(group: Sequence[Any], name: str) -> list[str]:
-        keys, live, history = (sum(folder[column] for folder in group) for column in (1, 2, 3))
-        return [f"{keys:,}", format_size(live), format_size(history), name]
+        keys = sum(folder.keys for folder in group)
+        live_bytes = sum(folder.live_bytes for folder in group)
+        history_bytes = sum(folder.history_bytes for folder in group)
+        return [f"{keys:,}", format_size(live_bytes), format_size(history_bytes), name]
 
-    shown, rest = folders[: limit or None], folders[limit or len(folders) :]
-    own = os.fsencode(prefix)
-    rows = [
-        row(
-            [folder],
-            printable(folder.name) if folder.name != own else f"{printable(own)} (in no subfolder)".lstrip(),
-        )
-        for folder in shown
-    ]
+    def title_of(name: bytes) -> str:
+        if name == os.fsencode(prefix):
+            return f"{printable(name)} (in no subfolder)".lstrip()
+        return printable(name)
+
+    shown_count = limit or len(folders)
+    rest = folders[shown_count:]
+    rows = [row([folder], title_of(folder.name)) for folder in folders[:shown_count]]
     if rest:
         rows.append(row(rest, f"({len(rest):,} more folders)"))
     write(

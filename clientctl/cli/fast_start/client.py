@@ -73,28 +73,32 @@ class FastStartClient(ClusterCalls, StoreCalls):
         """Call `read` with each item. The calls run one after another until the full client takes over, and
         concurrently from then on. The call that causes the handover is restarted, so `read` must be safe to
         repeat."""
-        left = list(items)
-        while left and self.full is None:
-            steps = read(left[0]).__await__()
+        remaining = list(items)
+        while remaining and self.full is None:
+            # Run the coroutine by hand. It yields only if it has asked for the handover.
+            steps = read(remaining[0]).__await__()
             if next(steps, _FINISHED) is not _FINISHED:
                 steps.close()
                 await self.hand_over()
             else:
-                del left[0]
-        if left:
+                del remaining[0]
+        if remaining:
             async with trio.open_nursery() as nursery:
-                for item in left:
+                for item in remaining:
                     nursery.start_soon(read, item)
 
     async def leader_table(self, endpoint: str, *, timeout: Duration | None = None) -> TableUpdate | None:
         return await self._try_or_hand_over(
-            lambda: self._table((endpoint,)), lambda full: full.leader_table(endpoint, timeout=timeout)
+            lambda: self._read_leader_table((endpoint,)),
+            lambda full: full.leader_table(endpoint, timeout=timeout),
         )
 
     async def lease_keep_alive(self, lease_id: int) -> LeaseKeepAliveResponse:
-        method, request = links.LEASE["LeaseKeepAlive"], LeaseKeepAliveRequest(ID=lease_id)
+        method = links.LEASE["LeaseKeepAlive"]
+        request = LeaseKeepAliveRequest(ID=lease_id)
         return await self._try_or_hand_over(
-            lambda: self._try(self.endpoints, method, request), lambda full: full.lease_keep_alive(lease_id)
+            lambda: self._call_repeatable(self.endpoints, method, request),
+            lambda full: full.lease_keep_alive(lease_id),
         )
 
     async def call_once(
@@ -110,7 +114,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
             # Once the call is sent, it cannot move to another server. So first check that this server knows a
             # leader.
             with suppress(NotDone):
-                if (table := self._table(endpoints)) is None or table.leader:
+                if (table := self._read_leader_table(endpoints)) is None or table.leader:
                     return self._call_without_retry(endpoints, method, request)
             raise _TransientError
 
@@ -127,7 +131,9 @@ class FastStartClient(ClusterCalls, StoreCalls):
         self, endpoint: str, method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
         return await self._try_or_hand_over(
-            lambda: self._try((endpoint,), method, request, errors.PERMISSION_DENIED, errors.UNIMPLEMENTED),
+            lambda: self._call_repeatable(
+                (endpoint,), method, request, errors.PERMISSION_DENIED, errors.UNIMPLEMENTED
+            ),
             lambda full: full._call(endpoint, method, request, timeout),
         )
 
@@ -135,14 +141,15 @@ class FastStartClient(ClusterCalls, StoreCalls):
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
         return await self._try_or_hand_over(
-            lambda: self._try(endpoints, method, request),
+            lambda: self._call_repeatable(endpoints, method, request),
             lambda full: full._call_any(endpoints, method, request, timeout),
         )
 
     async def _live_endpoints(self) -> Sequence[str]:
-        return (
-            self.endpoints if len(self.endpoints) == 1 else await (await self.hand_over())._live_endpoints()
-        )
+        if len(self.endpoints) == 1:
+            return self.endpoints
+        full = await self.hand_over()
+        return await full._live_endpoints()
 
     async def _write[Reply: Message](
         self, kind: Kind, request: Message, reply: Reply, timeout: Duration | None
@@ -166,7 +173,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
         min_revision: int = 0,
     ) -> Reply:
         def attempt() -> Reply:
-            answer = self._try(self.endpoints, links.method_of(request), request)
+            answer = self._call_repeatable(self.endpoints, links.method_of(request), request)
             if answer.header.revision < min_revision:
                 raise _TransientError
             return cast(Reply, answer)
@@ -177,7 +184,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
 
     async def _ask[Reply: Message](self, request: Message, reply: Reply, timeout: Duration | None) -> Reply:
         return await self._try_or_hand_over(
-            lambda: self._try(self.endpoints, links.method_of(request), request),
+            lambda: self._call_repeatable(self.endpoints, links.method_of(request), request),
             lambda full: full._ask(request, reply, timeout),
         )
 
@@ -188,13 +195,16 @@ class FastStartClient(ClusterCalls, StoreCalls):
             return attempt()
         return await otherwise(await self.hand_over())
 
-    def _table(self, endpoints: Sequence[str]) -> TableUpdate | None:
+    def _read_leader_table(self, endpoints: Sequence[str]) -> TableUpdate | None:
         with suppress(NotDone):
             method = links.LEADER_TABLE["Watch"]
-            return cast(TableUpdate, self._try(endpoints, method, WatchTableRequest(), errors.UNIMPLEMENTED))
+            return cast(
+                TableUpdate,
+                self._call_repeatable(endpoints, method, WatchTableRequest(), errors.UNIMPLEMENTED),
+            )
         return None
 
-    def _try(
+    def _call_repeatable(
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Message, *final_codes: int
     ) -> Any:
         """Make a call that is safe to repeat. Raises `NotDone` if it fails with one of the `final_codes`, and
@@ -231,9 +241,8 @@ class FastStartClient(ClusterCalls, StoreCalls):
             try:
                 self._connections[key] = connection = BlockingConnection(self._settings, endpoints)
                 if password:
-                    connection.metadata["token"] = self._token = self._token or self._sign_in(
-                        connection, password
-                    )
+                    self._token = self._token or self._sign_in(connection, password)
+                    connection.metadata["token"] = self._token
             except (OSError, ValueError) as error:
                 self.is_first_endpoint_stalled = (
                     isinstance(error, TimeoutError) and key[0] == self.endpoints[0]
@@ -254,4 +263,5 @@ def _metadata(endpoints: Sequence[str], request: Message) -> dict[str, str]:
 
 @types.coroutine
 def _suspend() -> Generator[None]:
+    """Yield to the driver in `with_fast_start`, which then starts the full client."""
     yield

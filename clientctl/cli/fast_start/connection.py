@@ -71,7 +71,8 @@ class BlockingConnection:
             self._http2.reset(self._stream, ErrorCode.CANCEL)
         self._messages.clear()
         self._ended, self._reply_type = None, GetMessageClass(method.output_type)
-        path, pairs = f"/{method.containing_service.full_name}/{method.name}", {**self.metadata, **metadata}
+        path = f"/{method.containing_service.full_name}/{method.name}"
+        pairs = {**self.metadata, **metadata}
         self._stream = self._http2.open(request_block(path, self._address, self._scheme, pairs.items()))
 
     def set_timeout(self, seconds: float = 0) -> float:

@@ -73,7 +73,8 @@ def _attempts(settings: Settings, endpoints: Sequence[str], preface: bytes) -> I
         or not (settings.tls or settings.insecure_transport)
     ):
         raise ValueError("the full client handles these flags")
-    networks, context = networks_of(settings.plaintext_networks), None
+    networks = networks_of(settings.plaintext_networks)
+    context = None
     # Validate all endpoints now. Otherwise, the full client might refuse the settings after a write has been
     # sent.
     parse_endpoints(settings.endpoints)
@@ -81,7 +82,8 @@ def _attempts(settings: Settings, endpoints: Sequence[str], preface: bytes) -> I
     if settings.tls:
         context = tls.context_of(settings)
     for endpoint in endpoints:
-        host, address = host_of(endpoint), parse_endpoint(endpoint)
+        host = host_of(endpoint)
+        address = parse_endpoint(endpoint)
         if "://" in address:
             raise ValueError("the fast start is for TCP")
         with suppress(socket.gaierror):

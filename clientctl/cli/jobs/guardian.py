@@ -27,7 +27,7 @@ def serve(control: socket.socket) -> None:
     by a zero."""
     control.set_inheritable(False)
     _rename()
-    clientctl = os.getppid()
+    clientctl_pid = os.getppid()
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # guardians leave no zombies
     while (request := socket.recv_fds(control, 1, 1))[0]:
@@ -39,7 +39,7 @@ def serve(control: socket.socket) -> None:
             link.set_inheritable(False)
             if not os.fork():
                 control.close()
-                _guard(link, mask, clientctl)
+                _guard(link, mask, clientctl_pid)
                 os._exit(0)
 
 
@@ -48,21 +48,22 @@ def _rename() -> None:
     both clientctl and this process. That would look like a signal to the whole process group, so clientctl
     would not forward the signal, and the commands would never get it."""
     if sys.platform == "linux":
-        libc, size = ctypes.CDLL(None), len(os.fsencode(" ".join(sys.orig_argv)))
+        libc = ctypes.CDLL(None)
+        size = len(os.fsencode(" ".join(sys.orig_argv)))
         libc.prctl(_PR_SET_NAME, _NAME)
         arguments = ctypes.c_void_p.in_dll(libc, "program_invocation_name")
         ctypes.memmove(arguments, _NAME.ljust(size, b"\0"), size)
 
 
-def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:
+def _guard(link: socket.socket, mask: Iterable[int], clientctl_pid: int) -> None:
     """Run the command that clientctl sends on `link`, and report on it as `launcher.py` describes. Return
     when clientctl sends a byte. If clientctl dies instead, kill the job."""
     command, environment = marshal.load(link.makefile("rb"))
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
-    woken, wake = os.pipe()
-    os.set_blocking(wake, False)
-    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    wakeup_reader, wakeup_writer = os.pipe()
+    os.set_blocking(wakeup_writer, False)
+    signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
     try:
@@ -71,22 +72,22 @@ def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:
     except OSError as error:
         _report(link, -(error.errno or 1))
         return
-    session, running = os.getsid(0), {pid}
+    session = os.getsid(0)
+    running = {pid}
     os.setsid()
     _report(link, pid)
     _report(link, os.getpid())
     sources = select.poll()
     sources.register(link, select.POLLIN)
-    sources.register(woken, select.POLLIN)
-    if (
-        sys.platform == "linux"
-        and (signals := ctypes.CDLL(None).signalfd(-1, b"\xff" * _SIGSET_BYTES, 0)) >= 0
-    ):
-        sources.register(signals, select.POLLIN)  # readable while a blocked signal is pending
+    sources.register(wakeup_reader, select.POLLIN)
+    if sys.platform == "linux":
+        signals = ctypes.CDLL(None).signalfd(-1, b"\xff" * _SIGSET_BYTES, 0)
+        if signals >= 0:
+            sources.register(signals, select.POLLIN)  # readable while a blocked signal is pending
     while link.fileno() not in (ready := dict(sources.poll())):
-        if woken in ready:
-            os.read(woken, 1)
-        _pass_on_signals(pid, session, clientctl)
+        if wakeup_reader in ready:
+            os.read(wakeup_reader, 1)
+        _pass_on_signals(pid, session, clientctl_pid)
         with suppress(ChildProcessError):
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] in running:
@@ -98,19 +99,17 @@ def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:
     _kill_all(running)
 
 
-def _pass_on_signals(command: int, session: int, clientctl: int) -> None:
-    """Forward to clientctl the signals that the job has sent to its parent, as with `kill Give clientctl the
-    signals that the job has sent to its parent, as by `kill $PPID`. Only Linux names their senders. Whoever
-    else signals a guardian, as systemd does, signals clientctl too.PPID`. This works only on Linux, which
-    reports a signal's sender. Signals from other senders are dropped, because those senders, such as systemd,
-    signal clientctl too."""
+def _pass_on_signals(command_pid: int, session: int, clientctl_pid: int) -> None:
+    """Forward to clientctl the signals that the job has sent to its parent, as with `kill $PPID`. This works
+    only on Linux, which reports a signal's sender. Signals from other senders are dropped, because those
+    senders, such as systemd, signal clientctl too."""
     if sys.platform == "linux":
         while sent := signal.sigtimedwait(signal.valid_signals() - {signal.SIGCHLD}, 0):
             with suppress(ProcessLookupError):  # a subshell or /bin/kill has ended already
-                if sent.si_pid != command and os.getsid(sent.si_pid) != session:
+                if sent.si_pid != command_pid and os.getsid(sent.si_pid) != session:
                     continue
             with suppress(ProcessLookupError):
-                os.kill(clientctl, sent.si_signo)
+                os.kill(clientctl_pid, sent.si_signo)
 
 
 def _report(link: socket.socket, number: int) -> None:
@@ -118,11 +117,12 @@ def _report(link: socket.socket, number: int) -> None:
         link.sendall(b"%d\n" % number)
 
 
-def _kill_all(command: set[int]) -> None:
+def _kill_all(command_pids: set[int]) -> None:
     """Kill the job one generation after another: the guardian adopts the children of each child that dies.
     Daemons are killed too, because they cannot be told apart from a job to which `su -c` or `sudo` has given
     a session of its own."""
-    generation, spared = _children() | command, set[int]()
+    generation = _children() | command_pids
+    spared = set[int]()
     while generation:
         for pid in generation:
             try:
@@ -141,13 +141,13 @@ def _kill_all(command: set[int]) -> None:
 
 def _children() -> set[int]:
     """Return this process's children, including zombies. Without /proc, the result is empty."""
-    found = set()
+    pids = set()
     with suppress(OSError):
         for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
             with suppress(ChildProcessError):
                 os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-                found.add(pid)
-    return found
+                pids.add(pid)
+    return pids
 
 
 if __name__ == "__main__":

@@ -49,11 +49,11 @@ class Supervisor:
         self._launcher = Launcher(stdin=subprocess.DEVNULL if as_etcdctl else None)
         self._commands: set[Command] = set()
         """The command of each unfinished job."""
-        self._known: set[tuple[int, int]] = set()
+        self._known_processes: set[tuple[int, int]] = set()
         """The id and the start time of each process that the jobs had when they were last looked up."""
-        self._starting = trio.Lock()
+        self._start_lock = trio.Lock()
         """Held while a new child may be missing from `_commands`."""
-        self._received: set[int] = set()
+        self._received_signals: set[int] = set()
         self._changed = trio.Event()
 
     async def supervise[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value | None:
@@ -71,7 +71,7 @@ class Supervisor:
             handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         try:
             await self._launcher.start()
-            return await race(self._until_stopped, operate)
+            return await race(self._forward_signals_until_stopped, operate)
         finally:
             with trio.CancelScope(shield=True):
                 has_ended = await self._terminate()
@@ -86,10 +86,10 @@ class Supervisor:
         that is not 0. After a stop signal it never returns."""
         await self._halt_if_stopping()
         try:
-            async with self._starting:
+            async with self._start_lock:
                 process = await self._launcher.launch(command, {**os.environ, **variables})
                 self._commands.add(process)
-                self._known.add((process.pid, processes.start_of(process.pid)))
+                self._known_processes.add((process.pid, processes.start_of(process.pid)))
         except OSError as error:
             return COMMAND_NOT_RUN, f"{command[0] or repr(command[0])}: {error.strerror}"
         status = await process.wait()
@@ -106,7 +106,7 @@ class Supervisor:
     def _forget(self, process: Command, *, kills: bool) -> None:
         self._commands.remove(process)
         if not self._commands:
-            self._known.clear()
+            self._known_processes.clear()
         if isinstance(process, GuardedCommand):
             process.close(kills=kills)
 
@@ -119,14 +119,14 @@ class Supervisor:
         # the same signal.
         if number in _STOP_SIGNALS:
             self.stop_signal = number
-        self._received.add(number)
+        self._received_signals.add(number)
         token.run_sync_soon(lambda: self._changed.set())
 
-    async def _until_stopped(self) -> None:
+    async def _forward_signals_until_stopped(self) -> None:
         """Pass on signals and reap orphans, until a stop signal has come and no job is left."""
         while True:
             self._changed = trio.Event()
-            async with self._starting:
+            async with self._start_lock:
                 if self.stop_signal and not self._commands:
                     return
                 processes.reap_orphans({self._launcher.process.pid} if self._launcher.process else ())
@@ -138,58 +138,66 @@ class Supervisor:
         # Ask the helper even if we have received no signal. Otherwise an old signal that reached only the
         # helper would make a later signal to us look like one to the whole group, and that would not be
         # forwarded.
-        received = self._received.copy()
-        of_group = await self._launcher.group_signals()
-        received |= of_group & self._received
-        self._received -= received
+        received = self._received_signals.copy()
+        group_signals = await self._launcher.group_signals()
+        received |= group_signals & self._received_signals
+        self._received_signals -= received
         for number in received:
-            if number not in of_group:
-                await self._send(number)
+            if number not in group_signals:
+                await self._send_signal(number)
             elif not IS_WINDOWS:  # programs such as `timeout` leave the process group
-                await self._send(number, except_group=os.getpgrp())
+                await self._send_signal(number, except_group=os.getpgrp())
 
     async def _wait_for_the_rest(self) -> None:
         with trio.move_on_after(EXPLAIN_WAIT_AFTER_S):
-            await self._until_all_ended()
+            await self._wait_until_all_ended()
             return
-        if running := await self._running():
+        if running := await self._running_pids():
             with suppress(OSError):  # the terminal may be gone
                 say(f"Waiting for processes started by the command: {' '.join(map(str, running))}")
-        await self._until_all_ended()
+        await self._wait_until_all_ended()
 
-    async def _until_all_ended(self) -> None:
+    async def _wait_until_all_ended(self) -> None:
         # Scan twice. One scan misses a process if its parent starts it and then exits during the scan.
-        while await self._running() or await self._running():  # noqa: ASYNC110 (only a parent is notified)
+        while await self._running_pids() or await self._running_pids():  # noqa: ASYNC110 (only a parent is notified)
             await trio.sleep(POLL_S)
 
     async def _terminate(self) -> bool:
         """End all jobs, and return True if that has succeeded."""
-        await self._send(signal.SIGTERM)
+        await self._send_signal(signal.SIGTERM)
         with trio.move_on_at(min(trio.current_time() + KILL_AFTER_S, self.kill_at)):
-            await self._until_all_ended()
+            await self._wait_until_all_ended()
         with trio.move_on_after(KILLING_S):
-            while not IS_WINDOWS and await self._running():
-                await self._send(signal.SIGKILL)
+            while not IS_WINDOWS and await self._running_pids():
+                await self._send_signal(signal.SIGKILL)
                 await trio.sleep(POLL_S)
-        if running := await self._running():
+        if running := await self._running_pids():
             say(f"These processes started by the command could not be stopped: {' '.join(map(str, running))}")
         return not running
 
-    async def _send(self, number: int, *, except_group: int | None = None) -> None:
-        for pid in await self._running():
+    async def _send_signal(self, number: int, *, except_group: int | None = None) -> None:
+        for pid in await self._running_pids():
             with suppress(OSError):  # the process has ended, or belongs to another user
                 if except_group is None or os.getpgid(pid) != except_group:
                     os.kill(pid, number)
 
-    async def _running(self) -> list[int]:
+    async def _running_pids(self) -> list[int]:
         """Return the ids of the jobs' processes, parents first."""
         if not (commands := self._commands.copy()):
             return []
-        everything = await trio.to_thread.run_sync(processes.all_processes)
-        own = [process.pid for process in commands if process.poll() is None]
-        known = {process.pid for process in everything if (process.pid, process.started) in self._known}
+        all_processes = await trio.to_thread.run_sync(processes.all_processes)
+        command_pids = [process.pid for process in commands if process.poll() is None]
+        known_pids = {
+            process.pid
+            for process in all_processes
+            if (process.pid, process.started) in self._known_processes
+        }
         guardians = {process.guardian for process in commands if isinstance(process, GuardedCommand)} - {0}
-        adopted = processes.adopted_by(guardians, everything)
-        found = processes.with_descendants({*own, *known, *adopted}, everything)
-        self._known = {(process.pid, process.started) for process in found}
-        return own + [process.pid for process in found if not process.has_ended and process.pid not in own]
+        adopted = processes.adopted_by(guardians, all_processes)
+        job_processes = processes.with_descendants({*command_pids, *known_pids, *adopted}, all_processes)
+        self._known_processes = {(process.pid, process.started) for process in job_processes}
+        return command_pids + [
+            process.pid
+            for process in job_processes
+            if not process.has_ended and process.pid not in command_pids
+        ]

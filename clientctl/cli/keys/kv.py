@@ -77,7 +77,7 @@ class _ChoiceOrEmpty(click.Choice[str]):
 _KEY = click.argument("key", callback=parse_bytes)
 _RANGE_END = click.argument("range_end", required=False, callback=parse_bytes)
 _PREV_KV = click.option("--prev-kv", is_flag=True, help="Show the previous key and value too.")
-_PUT = combined(
+_PUT_PARAMETERS = combined(
     _KEY,
     click.argument("value", required=False, callback=parse_bytes),
     _PREV_KV,
@@ -91,7 +91,7 @@ _PUT = combined(
         metavar="ID",
     ),
 )
-_GET = combined(
+_GET_PARAMETERS = combined(
     _KEY,
     _RANGE_END,
     PREFIX,
@@ -127,7 +127,7 @@ _GET = combined(
         "--max-create-rev", type=INT64, default=0, help="Only keys created at this revision or earlier."
     ),
 )
-_DEL = combined(KEYS_TO_CHANGE, _PREV_KV)
+_DEL_PARAMETERS = combined(KEYS_TO_CHANGE, _PREV_KV)
 
 
 # Requests
@@ -195,9 +195,9 @@ def _del_request(prev_kv: bool, **keys: Any) -> DeleteRangeRequest:
 TXN_LINES = {
     name: click.command(name, cls=Command, add_help_option=False)(parameters(build))
     for name, parameters, build in (
-        ("put", _PUT, _put_request),
-        ("get", _GET, _get_request),
-        ("del", _DEL, _del_request),
+        ("put", _PUT_PARAMETERS, _put_request),
+        ("get", _GET_PARAMETERS, _get_request),
+        ("del", _DEL_PARAMETERS, _del_request),
     )
 }
 """Variants of the commands that return the request instead of sending it. `clientctl.cli.keys.txn` parses its
@@ -207,11 +207,11 @@ lines with them."""
 # Commands
 
 
-_ADVICE = "a value that begins with a dash must follow two dashes: put KEY -- VALUE"
+_DASH_ADVICE = "a value that begins with a dash must follow two dashes: put KEY -- VALUE"
 
 
-@subcommand(root, "put", formats=ALL_FORMATS, dash_advice=_ADVICE)
-@_PUT
+@subcommand(root, "put", formats=ALL_FORMATS, dash_advice=_DASH_ADVICE)
+@_PUT_PARAMETERS
 @click.option("--ttl", type=TTL, help="Delete the key after this many seconds, or a duration such as 1h.")
 @IF_ABSENT
 @IF_UNCHANGED
@@ -247,22 +247,22 @@ def _put(
                     await client.lease_revoke(request.lease)
             raise
         except NotDone as error:
-            typed = f"{parameters['lease']:x}"
-            if LEASE_NOT_FOUND.matches(error) and re.fullmatch(_LIKE_SECONDS, typed):
+            lease_text = f"{parameters['lease']:x}"
+            if LEASE_NOT_FOUND.matches(error) and re.fullmatch(_LIKE_SECONDS, lease_text):
                 error.add_note(
-                    f"--lease takes a lease ID. To keep the key for {typed} s, give --ttl {typed}."
+                    f"--lease takes a lease ID. To keep the key for {lease_text} s, give --ttl {lease_text}."
                 )
             raise
 
     try:
         _show_put(settings, with_fast_start(settings, put, writes=True))
-    except ConditionIsFalse as present:
-        return _report_false(present)
+    except ConditionIsFalse as failure:
+        return _report_false_condition(failure)
     return DONE
 
 
-def _report_false(present: ConditionIsFalse) -> int:
-    say_error(f"the condition is false, so nothing was changed: {present}")
+def _report_false_condition(failure: ConditionIsFalse) -> int:
+    say_error(f"the condition is false, so nothing was changed: {failure}")
     return NEGATIVE
 
 
@@ -286,13 +286,13 @@ def _is_input_an_empty_file() -> bool:
     """True if standard input is an empty regular file. Any other empty input more likely means a missing
     argument, or a pipe from a command that has failed."""
     with suppress(OSError):
-        found = os.fstat(sys.stdin.fileno())
-        return stat.S_ISREG(found.st_mode) and not found.st_size
+        status = os.fstat(sys.stdin.fileno())
+        return stat.S_ISREG(status.st_mode) and not status.st_size
     return False
 
 
 @subcommand(root, "get", formats=ALL_FORMATS)
-@_GET
+@_GET_PARAMETERS
 @click.option("--raw", is_flag=True, help="Write exactly the bytes of one key's value, and no line break.")
 def _get(settings: Settings, raw: bool, **parameters: Any) -> int:
     """The range is from KEY up to but excluding RANGE_END.
@@ -322,25 +322,28 @@ def _get_raw(settings: Settings, request: RangeRequest) -> int:
         raise click.UsageError(
             "--raw writes the value of one key, so it takes no range, --keys-only or --count-only"
         )
-    typed = typed_flags(click.get_current_context())
-    if typed.get("hex") or typed.get("write_out", "simple") != "simple":
+    flags = typed_flags(click.get_current_context())
+    if flags.get("hex") or flags.get("write_out", "simple") != "simple":
         raise click.UsageError("--raw cannot be used with --hex or --write-out")
-    for found in with_fast_start(settings, lambda client: client.execute_range(request)).kvs:
-        write(found.value)
+    pairs = with_fast_start(settings, lambda client: client.execute_range(request)).kvs
+    if pairs:
+        write(pairs[0].value)
         return DONE
     say_error(f"{quoted(request.key)} does not exist")
     return NEGATIVE
 
 
-async def _suggest_prefix(client: FastStartClient, absent: RangeRequest) -> None:
+async def _suggest_prefix(client: FastStartClient, failed_request: RangeRequest) -> None:
     """Suggest --prefix for a key that does not exist, if other keys begin with it or if it ends with a
     `*`."""
-    if absent.key.endswith(b"*"):
-        prefix = shlex.quote(absent.key.rstrip(b"*").decode(errors="replace"))
+    if failed_request.key.endswith(b"*"):
+        prefix = shlex.quote(failed_request.key.rstrip(b"*").decode(errors="replace"))
         say(f"There is no such key, and * is not a wildcard. Try: clientctl get {prefix} --prefix")
         return
-    request = range_request(absent.key, prefix=True, count_only=True, revision=absent.revision)
-    request.serializable = absent.serializable
+    request = range_request(
+        failed_request.key, prefix=True, count_only=True, revision=failed_request.revision
+    )
+    request.serializable = failed_request.serializable
     with suppress(KeyValueError):  # for example, the user may read only this one key
         if count := (await client.execute_range(request)).count:
             others = "another key begins" if count == 1 else f"{count:,} keys begin"
@@ -356,22 +359,22 @@ async def _show_range(client: FastStartClient, request: RangeRequest, output: Ra
         async for page in PageReader(client.execute_range, request, None):
             output.measure(page)
             request.revision = request.revision or page.header.revision
-    count = shown = 0
+    total_keys = shown_keys = 0
     try:
         async for page in PageReader(client.execute_range, request, None):
             write(output.page(page))
-            count = count or page.count
-            shown += len(page.kvs)
+            total_keys = total_keys or page.count
+            shown_keys += len(page.kvs)
     except NotDone as error:
-        if shown:
-            error.outcome_note = f"; the output is incomplete: it ends after {shown} keys"
+        if shown_keys:
+            error.outcome_note = f"; the output is incomplete: it ends after {shown_keys} keys"
         raise
     write(output.end())
-    return count
+    return total_keys
 
 
 @subcommand(root, "del", formats=ALL_FORMATS)
-@_DEL
+@_DEL_PARAMETERS
 @IF_UNCHANGED
 def _del(settings: Settings, if_value: bytes | None, if_mod_rev: int | None, **parameters: Any) -> int:
     """Exits with 1 if a condition is false, and shows what the key holds instead."""
@@ -383,8 +386,8 @@ def _del(settings: Settings, if_value: bytes | None, if_mod_rev: int | None, **p
         raise click.UsageError("--if-value is empty; for a key with an empty value, give --if-mod-rev")
     try:
         reply = with_fast_start(settings, lambda client: delete_if(client, conditions, request), writes=True)
-    except ConditionIsFalse as present:
-        return _report_false(present)
+    except ConditionIsFalse as failure:
+        return _report_false_condition(failure)
     _show_delete(settings, reply)
     return DONE
 
@@ -395,8 +398,8 @@ def _del(settings: Settings, if_value: bytes | None, if_mod_rev: int | None, **p
 def _show_put(settings: Settings, reply: PutResponse) -> None:
 
     def table() -> bytes:
-        previous = _pairs(settings, [reply.prev_kv]) if reply.HasField("prev_kv") else b""
-        return _header(reply.header) + previous
+        previous = _pairs_table(settings, [reply.prev_kv]) if reply.HasField("prev_kv") else b""
+        return _header_table(reply.header) + previous
 
     write_reply(
         settings, reply, lambda: replies.simple_put(reply, replies.show_as(hex=settings.hex)), table=table
@@ -406,7 +409,7 @@ def _show_put(settings: Settings, reply: PutResponse) -> None:
 def _show_delete(settings: Settings, reply: DeleteRangeResponse) -> None:
 
     def table() -> bytes:
-        previous = _pairs(settings, reply.prev_kvs) if reply.prev_kvs else b""
+        previous = _pairs_table(settings, reply.prev_kvs) if reply.prev_kvs else b""
         return replies.table(("DELETED",), [[str(reply.deleted)]]) + previous
 
     write_reply(
@@ -414,11 +417,11 @@ def _show_delete(settings: Settings, reply: DeleteRangeResponse) -> None:
     )
 
 
-def _pairs(settings: Settings, pairs: Sequence[KeyValue]) -> bytes:
+def _pairs_table(settings: Settings, pairs: Sequence[KeyValue]) -> bytes:
     rows = [replies.pair_row(pair, replies.show_as(hex=settings.hex)) for pair in pairs]
     return replies.table(replies.PAIR_HEADINGS, rows)
 
 
-def _header(header: ResponseHeader) -> bytes:
+def _header_table(header: ResponseHeader) -> bytes:
     row = [f"{header.cluster_id:x}", f"{header.member_id:x}", str(header.revision), str(header.raft_term)]
     return replies.table(("CLUSTER ID", "MEMBER ID", "REVISION", "RAFT TERM"), [row])

@@ -70,7 +70,8 @@ async def _walk(client: FastStartClient, prefix: bytes, depth: int | None) -> As
 
 
 def _simple(settings: Settings, listed: Sequence[_Listed]) -> bytes:
-    show, lines = show_as(hex=settings.hex), []
+    show = show_as(hex=settings.hex)
+    lines = []
     for level, entry in listed:
         count = "" if entry.mod_revision else f"\t{entry.count} key{'s' * (entry.count != 1)}"
         lines.append(f"{'  ' * level}{printable(show(entry.name))}{count}\n")

@@ -25,7 +25,8 @@ async def keep_refreshing(
     """Run the command now, and again after changes to the keys. Raises the client's errors only if the keys
     cannot be read at the start."""
     async with client.cache_of_range(keys) as cache:
-        changes, retry_s = cache.changes(), RETRY_S
+        changes = cache.changes()
+        retry_s = RETRY_S
         await anext(changes)
 
         async def changes_within(seconds: float) -> bool:

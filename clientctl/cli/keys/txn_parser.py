@@ -94,7 +94,8 @@ def check_end(read_line: Callable[[], str]) -> None:
 
 def parse_comparison(line: str) -> Compare:
     """Parse a comparison such as `mod("key") > "5"`."""
-    match, malformed = _COMPARISON.fullmatch(line.strip()), f"malformed comparison: {excerpt(line)}"
+    match = _COMPARISON.fullmatch(line.strip())
+    malformed = f"malformed comparison: {excerpt(line)}"
     if match is None:
         raise ScriptError(malformed)
     word, key, comparison, operand = match.groups()
@@ -119,7 +120,8 @@ def split_words(line: str) -> list[str]:
     """Split a line into words, like the arguments of a program: bytes that are not UTF-8 become surrogate
     escapes. A word is bare, in 'single quotes', or in "double quotes" with escapes."""
     words: list[str] = []
-    line, position = line.lstrip(SPACES), 0
+    line = line.lstrip(SPACES)
+    position = 0
     while position < len(line):
         if (match := _WORD.match(line, position)) is None:
             raise ScriptError(f"unbalanced quotes: {excerpt(line)}")
@@ -138,7 +140,8 @@ def unquote(word: str) -> bytes:
     if word[:1] != '"':
         return text
     # `re.sub` would need more memory, because it builds a list of all pieces.
-    unescaped, position = bytearray(), 1
+    unescaped = bytearray()
+    position = 1
     for match in _ESCAPE.finditer(text, 1, len(text) - 1):
         unescaped += text[position : match.start()] + _unescape(match)
         position = match.end()

@@ -27,7 +27,7 @@ lazy from clientctl.tools.members.cluster_status import revision_times
 lazy from clientctl.undelete import Deletion, Parts, Scope, Selection, deletions, take_back_part
 
 SHOWN_DELETIONS: Final = 20
-_LEASED: Final = "keys that had a lease need --leased"
+_LEASED_HINT: Final = "keys that had a lease need --leased"
 
 
 class _NoChoice(Exception):
@@ -46,7 +46,12 @@ class _Request:
     leased: bool
 
     def selection(self, past_revision: int, *, is_one_deletion: bool = False) -> Selection:
-        scope = Scope.EXACT if self.exactly else Scope.DELETION if is_one_deletion else Scope.MISSING
+        if self.exactly:
+            scope = Scope.EXACT
+        elif is_one_deletion:
+            scope = Scope.DELETION
+        else:
+            scope = Scope.MISSING
         return Selection(*self.keys, past_revision, scope, self.leased)
 
 
@@ -112,32 +117,40 @@ def _undelete(
     Exits with 1 if there is nothing to restore, or if you must choose.
     """
     keys = keys_to_change(key, range_end, prefix, from_key, is_range, all_keys)
-    in_backup = {name: flags.pop(name) for name in ("to", "timeline", "s3_endpoint")}
+    backup_flags = {name: flags.pop(name) for name in ("to", "timeline", "s3_endpoint")}
     request = _Request(settings, keys, **flags)
-    if url is None and any(value is not None for value in in_backup.values()):
+    if url is None and any(value is not None for value in backup_flags.values()):
         raise click.UsageError("--to, --timeline and --s3-endpoint need --from URL")
-    if request.rev and in_backup["to"] is not None:
+    if request.rev and backup_flags["to"] is not None:
         raise click.UsageError("--to and --rev are mutually exclusive")
-    if request.deletion and (request.rev or in_backup["to"] is not None):
+    if request.deletion and (request.rev or backup_flags["to"] is not None):
         raise click.UsageError("--deletion cannot be used with --rev or --to")
     with ExitStack() as stack:
         try:
-            plan = _plan(request) if url is None else _plan_from_backup(request, stack, url, **in_backup)
+            plan = (
+                _plan_from_history(request)
+                if url is None
+                else _plan_from_backup(request, stack, url, **backup_flags)
+            )
         except _NoChoice as reason:
             say_error(str(reason))
             return settings.negative
         return _carry_out(settings, plan, yes)
 
 
-def _plan(request: _Request) -> _Plan:
+def _plan_from_history(request: _Request) -> _Plan:
     """Work out from the cluster's history which keys to restore. Raises _NoChoice."""
 
     async def choose(client: Client) -> tuple[int, list[int]]:
         timeout = request.settings.timeout
-        found = await deletions(client, *request.keys, with_leased=request.leased, timeout=timeout)
-        shown = [deletion.revision for deletion in _to_show(found)]
-        _show(request.settings, found, await revision_times(client, shown) if shown else {})
-        return found[-1].revision if found else 0, _with_missing_keys(found)
+        all_deletions = await deletions(client, *request.keys, with_leased=request.leased, timeout=timeout)
+        listed_revisions = [deletion.revision for deletion in _deletions_to_list(all_deletions)]
+        _list_deletions(
+            request.settings,
+            all_deletions,
+            await revision_times(client, listed_revisions) if listed_revisions else {},
+        )
+        return all_deletions[-1].revision if all_deletions else 0, _revisions_with_missing_keys(all_deletions)
 
     if request.rev:
         return _Plan(request.selection(request.rev))
@@ -152,7 +165,7 @@ def _check_choice(request: _Request, newest: int, open_revisions: Sequence[int])
     missing. `open_revisions` are the deletions with missing keys. An older deletion is never chosen
     automatically, because repeating the command would then undo one deletion after another."""
     if not newest:
-        hint = "" if request.leased else f"; {_LEASED}"
+        hint = "" if request.leased else f"; {_LEASED_HINT}"
         raise _NoChoice(f"nothing was deleted within the retained history{hint}")
     others = [revision for revision in open_revisions if revision != newest]
     if not others:
@@ -170,29 +183,30 @@ def _check_choice(request: _Request, newest: int, open_revisions: Sequence[int])
     )
 
 
-def _with_missing_keys(found: Sequence[Deletion]) -> list[int]:
+def _revisions_with_missing_keys(all_deletions: Sequence[Deletion]) -> list[int]:
     """Return the revisions of the deletions whose keys are still missing."""
-    return [deletion.revision for deletion in found if deletion.missing]
+    return [deletion.revision for deletion in all_deletions if deletion.missing]
 
 
-def _to_show(found: Sequence[Deletion]) -> list[Deletion]:
+def _deletions_to_list(all_deletions: Sequence[Deletion]) -> list[Deletion]:
     """Return the largest and the newest of the deletions whose keys are missing, oldest first."""
-    missing = [deletion for deletion in found if deletion.missing]
+    missing = [deletion for deletion in all_deletions if deletion.missing]
     largest = sorted(missing, key=lambda deletion: deletion.missing)[-SHOWN_DELETIONS // 2 :]
     newest = [deletion for deletion in missing if deletion not in largest][-SHOWN_DELETIONS // 2 :]
     return sorted([*largest, *newest], key=lambda deletion: deletion.revision)
 
 
-def _show(settings: Settings, found: Sequence[Deletion], times_s: dict[int, int]) -> None:
-    show, shown = show_as(hex=settings.hex), _to_show(found)
-    for deletion in shown:
+def _list_deletions(settings: Settings, all_deletions: Sequence[Deletion], times_s: dict[int, int]) -> None:
+    show = show_as(hex=settings.hex)
+    listed = _deletions_to_list(all_deletions)
+    for deletion in listed:
         when = utc_time(times_s.get(deletion.revision))
         first = printable(show(deletion.first_key))
         what = first if deletion.count == 1 else f"{deletion.count} keys, including {first}"
         rest = "" if deletion.missing == deletion.count else f"; {deletion.missing} still missing"
         say(f"revision {deletion.revision}, {when}: deleted {what}{rest}")
-    if hidden := sum(bool(deletion.missing) for deletion in found) - len(shown):
-        say(f"and {hidden} older, smaller deletions, which `clientctl history` shows")
+    if unlisted_count := sum(bool(deletion.missing) for deletion in all_deletions) - len(listed):
+        say(f"and {unlisted_count} older, smaller deletions, which `clientctl history` shows")
 
 
 def _plan_from_backup(
@@ -210,20 +224,20 @@ def _plan_from_backup(
         timelines = repository.timelines()
         require_backup(timelines)
         if timeline is None:
-            own = with_client(
+            own_timelines = with_client(
                 request.settings, lambda client: undelete.history_of(client, repository, timelines)
             )
-            history = undelete.choose_own(own, rev, to)
+            history = undelete.choose_own(own_timelines, rev, to)
         else:
             history = [(choose_timeline(timelines, timeline, rev, to), math.inf)]
         if rev is None and to is None:
             past = _find_deleted(request, repository, history)
         else:
-            chosen, shared = history[0]
-            moment = undelete.find_shared_moment(repository, chosen, shared, rev, to)
-            past = undelete.read_past(repository, chosen, request.keys, moment)
+            chosen_timeline, shared_revision = history[0]
+            moment = undelete.find_shared_moment(repository, chosen_timeline, shared_revision, rev, to)
+            past = undelete.read_past(repository, chosen_timeline, request.keys, moment)
             if to is not None:
-                backup.warn_of_gap(chosen, moment.revision, to)
+                backup.warn_of_gap(chosen_timeline, moment.revision, to)
         stack.callback(past.close)
         if request.deletion and not request.exactly:
             recorded = undelete.recorded_deletions(repository, history, request.keys, with_leased=True)
@@ -244,15 +258,15 @@ def _find_deleted(request: _Request, repository: Repository, history: list[tuple
         return with_client(settings, look)
 
     recorded = undelete.recorded_deletions(repository, history, request.keys, with_leased=request.leased)
-    found = with_client(
+    all_deletions = with_client(
         settings, lambda client: recorded.log.compare(client, *request.keys, settings.timeout)
     )
     past = undelete.find_deleted(repository, history, request.keys, recorded, has_missing_keys)
-    _show(settings, found, recorded.times_s)
+    _list_deletions(settings, all_deletions, recorded.times_s)
     if past is not None and past.revision >= recorded.log.newest:
         say(f"the backup contains keys at revision {past.revision} whose deletion it did not record")
     try:
-        _check_choice(request, past.revision + 1 if past else 0, _with_missing_keys(found))
+        _check_choice(request, past.revision + 1 if past else 0, _revisions_with_missing_keys(all_deletions))
     except _NoChoice:
         if past is not None:
             past.close()
@@ -263,27 +277,31 @@ def _find_deleted(request: _Request, repository: Repository, history: list[tuple
 
 def _carry_out(settings: Settings, plan: _Plan, yes: bool) -> int:
     plan, total = with_client(settings, lambda client: _list_changes(client, settings, plan))
-    at = plan.selection.past_revision
+    past_revision = plan.selection.past_revision
     if not total:
         advice = "use --rev to choose another one"
         if plan.selection.scope is not Scope.EXACT:
             advice = f"to revert keys that have been overwritten since, add --exactly, or {advice}"
-        say_error(f"there is nothing to restore from revision {at}; {advice}")
+        say_error(f"there is nothing to restore from revision {past_revision}; {advice}")
         return settings.negative
-    if not yes and not _is_confirmed(total, at):
+    if not yes and not _is_confirmed(total, past_revision):
         return settings.negative
-    skipped = with_client(settings, lambda client: _revert(client, settings, plan, total), writes=True)
-    done = total - skipped
-    restored = "1 key to its" if done == 1 else f"{done} keys to their"
-    say(f"restored {restored} state at revision {at}")
-    if skipped:
-        say_error(f"{skipped} of the {total} keys were written in the meantime, and were left unchanged")
-    return settings.not_done if skipped else DONE
+    skipped_count = with_client(settings, lambda client: _revert(client, settings, plan, total), writes=True)
+    restored_count = total - skipped_count
+    restored = "1 key to its" if restored_count == 1 else f"{restored_count} keys to their"
+    say(f"restored {restored} state at revision {past_revision}")
+    if skipped_count:
+        say_error(
+            f"{skipped_count} of the {total} keys were written in the meantime, and were left unchanged"
+        )
+    return settings.not_done if skipped_count else DONE
 
 
 async def _list_changes(client: Client, settings: Settings, plan: _Plan) -> tuple[_Plan, int]:
     """Print the changes. Return a plan that makes exactly these, and their number."""
-    show, total, parts = show_as(hex=settings.hex), 0, plan.parts(client, settings)
+    show = show_as(hex=settings.hex)
+    total = 0
+    parts = plan.parts(client, settings)
     async for part in parts:
         total += len(part.keys)
         lines = (
@@ -292,19 +310,19 @@ async def _list_changes(client: Client, settings: Settings, plan: _Plan) -> tupl
         )
         write("".join(lines).encode())
     if parts.leased:
-        say(f"leaving out {parts.leased}: {_LEASED}")
+        say(f"leaving out {parts.leased}: {_LEASED_HINT}")
     return replace(plan, selection=replace(plan.selection, revision=parts.revision)), total
 
 
 async def _revert(client: Client, settings: Settings, plan: _Plan, total: int) -> int:
     """Apply the plan. Return how many keys were skipped because they were written in the meantime."""
-    done = skipped = 0
+    processed_count = skipped_count = 0
     async for part in plan.parts(client, settings):
-        skipped += await take_back_part(client, part)
-        done += len(part.keys)
-        if done < total:
-            say(f"{done} of {total} keys")
-    return skipped
+        skipped_count += await take_back_part(client, part)
+        processed_count += len(part.keys)
+        if processed_count < total:
+            say(f"{processed_count} of {total} keys")
+    return skipped_count
 
 
 def _is_confirmed(total: int, revision: int) -> bool:

@@ -41,9 +41,9 @@ lazy from clientctl.watch import Watch
 lazy from raftd.shared.pb.kv_pb2 import Event
 lazy from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
-_COMMAND = "clientctl.command_of_watch"
+_COMMAND_META_KEY = "clientctl.command_of_watch"
 
-_WATCH = combined(
+_WATCH_PARAMETERS = combined(
     click.argument("key", required=False, callback=parse_bytes),
     click.argument("range_end", required=False, callback=parse_bytes),
     PREFIX,
@@ -62,12 +62,12 @@ class _WithCommand(Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" in args:
             position = args.index("--")
-            ctx.meta[_COMMAND] = tuple(args[position + 1 :])
+            ctx.meta[_COMMAND_META_KEY] = tuple(args[position + 1 :])
             args = args[:position]
         return super().parse_args(ctx, args)
 
 
-def _request(
+def _request_and_command(
     key: bytes | None,
     range_end: bytes | None,
     prefix: bool,
@@ -77,7 +77,7 @@ def _request(
     progress_notify: bool,
 ) -> tuple[WatchCreateRequest, Sequence[str]]:
     """Return the request for a watch, and the user's command for its events."""
-    command = click.get_current_context().meta.get(_COMMAND, ())
+    command = click.get_current_context().meta.get(_COMMAND_META_KEY, ())
     if key is None:
         key, range_end = _range_from_environment()
     check_range(range_end, prefix, from_key)
@@ -101,7 +101,9 @@ def _range_from_environment() -> tuple[bytes, bytes | None]:
     raise click.UsageError("watch needs a key or a prefix")
 
 
-_LINE = click.command("watch", cls=_WithCommand, add_help_option=False)(_WATCH(_request))
+_WATCH_LINE = click.command("watch", cls=_WithCommand, add_help_option=False)(
+    _WATCH_PARAMETERS(_request_and_command)
+)
 
 
 @subcommand(root, "watch", formats=REPLY_FORMATS, cls=_WithCommand)
@@ -111,7 +113,7 @@ _LINE = click.command("watch", cls=_WithCommand, add_help_option=False)(_WATCH(_
     is_flag=True,
     help="Run the command at the start and after changes, instead of showing events.",
 )
-@_WATCH
+@_WATCH_PARAMETERS
 def _watch(settings: Settings, interactive: bool, refresh: bool, **parameters: Any) -> int:
     """The range is from KEY up to but excluding RANGE_END. The watch runs until interrupted.
 
@@ -124,7 +126,7 @@ def _watch(settings: Settings, interactive: bool, refresh: bool, **parameters: A
 
     With -i, each line of standard input starts a watch ("watch KEY --prefix") or requests "progress".
     """
-    request, command = (None, ()) if interactive else _request(**parameters)
+    request, command = (None, ()) if interactive else _request_and_command(**parameters)
     if refresh:
         _check_refresh(request, command)
     jobs = Supervisor(as_etcdctl=settings.as_etcdctl)
@@ -135,7 +137,7 @@ def _watch(settings: Settings, interactive: bool, refresh: bool, **parameters: A
         if refresh:
             await keep_refreshing(client, (request.key, request.range_end), command, jobs)
         async with client.watch_request(request) as watch:
-            return await until_stdout_closes(lambda: _show_all(settings, watch, command, jobs))
+            return await until_stdout_closes(lambda: _show_events(settings, watch, command, jobs))
 
     async def show_and_run(client: Client) -> int:
         status = await jobs.supervise(lambda: show(client))
@@ -145,10 +147,10 @@ def _watch(settings: Settings, interactive: bool, refresh: bool, **parameters: A
 
     try:
         return with_client(settings, show_and_run if command or interactive else show)
-    except (Compacted, WatchCanceled) as ended:
+    except (Compacted, WatchCanceled) as error:
         if not settings.as_etcdctl:
             raise
-        say(f"watch was canceled ({ended.text})")
+        say(f"watch was canceled ({error.text})")
         say_error("watch is canceled by the server")
         return ETCDCTL_INTERRUPTED
 
@@ -162,32 +164,32 @@ def _check_refresh(request: WatchCreateRequest | None, command: Sequence[str]) -
         raise click.UsageError("--write-out has no effect, because --refresh shows no events")
 
 
-async def _show_all(settings: Settings, watch: Watch, command: Sequence[str], jobs: Supervisor) -> int:
+async def _show_events(settings: Settings, watch: Watch, command: Sequence[str], jobs: Supervisor) -> int:
     """Print events as they arrive. Returns an exit status only if the user's command fails."""
     while True:
         response = await watch.receive()
         if not response.events:
             write(b"progress notify: %d\n" % response.header.revision)
-        _show(settings, response)
+        _show_response(settings, response)
         if not command:
             continue
         for event in response.events:
             # etcdctl passes the header's revision. A script that resumed from that revision could skip
             # events, so clientctl passes the event's own.
             revision = response.header.revision if settings.as_etcdctl else event.kv.mod_revision
-            if not await _run(jobs, command, revision, event):
+            if not await _run_for_event(jobs, command, revision, event):
                 return NEGATIVE
 
 
-def _show(settings: Settings, response: WatchResponse) -> None:
+def _show_response(settings: Settings, response: WatchResponse) -> None:
     response.ClearField("watch_id")  # etcdctl does not write it either
     if settings.write_out == "json":
-        write(_json(response, settings.hex_leases))
+        write(_format_json(response, settings.hex_leases))
     else:
-        write_reply(settings, response, lambda: _simple(settings, response))
+        write_reply(settings, response, lambda: _format_simple(settings, response))
 
 
-def _json(response: WatchResponse, hex_leases: bool) -> bytes:
+def _format_json(response: WatchResponse, hex_leases: bool) -> bytes:
     events = []
     for event in response.events:
         kind = f'"type":{event.type},' if event.type else ""
@@ -200,7 +202,7 @@ def _json(response: WatchResponse, hex_leases: bool) -> bytes:
     ).encode()
 
 
-def _simple(settings: Settings, response: WatchResponse) -> bytes:
+def _format_simple(settings: Settings, response: WatchResponse) -> bytes:
     show = replies.show_as(hex=settings.hex)
     lines = []
     for event in response.events:
@@ -210,7 +212,7 @@ def _simple(settings: Settings, response: WatchResponse) -> bytes:
     return b"".join(lines)
 
 
-async def _run(jobs: Supervisor, command: Sequence[str], revision: int, event: Event) -> bool:
+async def _run_for_event(jobs: Supervisor, command: Sequence[str], revision: int, event: Event) -> bool:
     """Run the user's command for one event. If it fails, print an error and return False."""
     await trio.to_thread.run_sync(drain, abandon_on_cancel=True)  # the command's output follows the event
     variables = {
@@ -238,7 +240,7 @@ async def _read_watches(settings: Settings, client: Client, jobs: Supervisor) ->
         nonlocal status
         try:
             async with watch:
-                status = await _show_all(settings, watch, command, jobs)
+                status = await _show_events(settings, watch, command, jobs)
         except (KeyValueError, NotShown) as error:
             failures.append(error)
         nursery.cancel_scope.cancel()
@@ -248,9 +250,9 @@ async def _read_watches(settings: Settings, client: Client, jobs: Supervisor) ->
             text = line.strip(SPACES)
             if text == "progress":
                 # One request is enough, because all watches get the response.
-                for watch in watches[:1]:
-                    watch.request_progress()
-            elif text and (parsed := _parse(text)) is not None:
+                if watches:
+                    watches[0].request_progress()
+            elif text and (parsed := _parse_line(text)) is not None:
                 request, command = parsed
                 watches.append(client.watch_request(request))
                 nursery.start_soon(show, watches[-1], command)
@@ -263,15 +265,15 @@ async def _read_watches(settings: Settings, client: Client, jobs: Supervisor) ->
     return status
 
 
-def _parse(text: str) -> tuple[WatchCreateRequest, Sequence[str]] | None:
+def _parse_line(text: str) -> tuple[WatchCreateRequest, Sequence[str]] | None:
     """Parse a line such as `watch KEY --prefix`. If it is malformed, print an error and return None."""
     try:
         name, *words = split_words(text)
         if name != "watch":
             say(f"Invalid command {text} (only support watch)")
             return None
-        with _LINE.make_context(name, words) as context:
-            parsed: tuple[WatchCreateRequest, Sequence[str]] = _LINE.invoke(context)
+        with _WATCH_LINE.make_context(name, words) as context:
+            parsed: tuple[WatchCreateRequest, Sequence[str]] = _WATCH_LINE.invoke(context)
             return parsed
     except (click.UsageError, ScriptError) as error:
         reason = error.format_message() if isinstance(error, click.UsageError) else str(error)

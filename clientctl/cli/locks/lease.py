@@ -21,7 +21,7 @@ lazy from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLive
 _SECONDS = Quantity("s", WholeNumber(-(1 << 63)))
 """Any TTL that fits in a request. The server rounds up TTLs that are too short, and rejects those too
 long."""
-_ID_MEMBERS = ("ID", "id")
+_ID_JSON_KEYS = ("ID", "id")
 _ID = click.argument("lease", callback=parse_lease_id)
 
 
@@ -41,7 +41,7 @@ def _grant(settings: Settings, ttl: int) -> int:
         reply,
         lambda: b"lease %016x granted with TTL(%ds)\n" % (reply.ID, reply.TTL),
         json=lambda: _json(reply.header, {"ID": reply.ID, "TTL": reply.TTL, "Error": reply.error}),
-        lease_ids=_ID_MEMBERS,
+        lease_ids=_ID_JSON_KEYS,
     )
     return DONE
 
@@ -78,17 +78,17 @@ def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
 
 
 async def _renew_forever(settings: Settings, client: Client, lease: int) -> int:
-    left_s = settings.timeout
+    timeout_s = settings.timeout
     while True:
         requested_at = trio.current_time()
-        reply = await client.lease_keep_alive(lease, timeout=left_s)
+        reply = await client.lease_keep_alive(lease, timeout=timeout_s)
         if reply.TTL <= 0:
             if settings.write_out == "simple":
                 write(b"lease %016x expired or revoked.\n" % lease)
             return settings.negative
         _show_renewal(settings, reply)
         await trio.sleep_until(requested_at + reply.TTL / 3)
-        left_s = max(0.0, requested_at + reply.TTL - trio.current_time())
+        timeout_s = max(0.0, requested_at + reply.TTL - trio.current_time())
 
 
 def _show_renewal(settings: Settings, reply: LeaseKeepAliveResponse) -> None:
@@ -97,7 +97,7 @@ def _show_renewal(settings: Settings, reply: LeaseKeepAliveResponse) -> None:
         reply,
         lambda: b"lease %016x keepalived with TTL(%d)\n" % (reply.ID, reply.TTL),
         json=lambda: _json(reply.header, {"ID": reply.ID, "TTL": reply.TTL}),
-        lease_ids=_ID_MEMBERS,
+        lease_ids=_ID_JSON_KEYS,
     )
 
 
@@ -115,7 +115,7 @@ def _time_to_live(settings: Settings, lease: int, keys: bool) -> int:
         reply,
         lambda: _time_to_live_line(reply, keys=keys),
         json=lambda: _json(reply.header, _time_to_live_json(reply)),
-        lease_ids=_ID_MEMBERS,
+        lease_ids=_ID_JSON_KEYS,
     )
     return DONE if reply.TTL > 0 else settings.negative
 
@@ -144,7 +144,7 @@ def _list(settings: Settings) -> int:
             + b"".join(b"%016x\n" % lease.ID for lease in reply.leases)
         ),
         json=lambda: _json(reply.header, {"leases": [{"id": lease.ID} for lease in reply.leases]}),
-        lease_ids=_ID_MEMBERS,
+        lease_ids=_ID_JSON_KEYS,
     )
     return DONE
 

@@ -41,7 +41,7 @@ _KILL_MARGIN_S: Final = 0.25
 """The time for finding and killing the command's processes."""
 
 
-_ADVICE = "a command with flags must follow two dashes: lock NAME -- COMMAND…"
+_DASH_ADVICE = "a command with flags must follow two dashes: lock NAME -- COMMAND…"
 
 
 _NAME = click.argument("name", callback=parse_name)
@@ -55,7 +55,7 @@ _WAIT = click.option(
 )
 
 
-@subcommand(root, "lock", formats=REPLY_FORMATS, dash_advice=_ADVICE)
+@subcommand(root, "lock", formats=REPLY_FORMATS, dash_advice=_DASH_ADVICE)
 @_NAME
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP)
@@ -96,7 +96,7 @@ def _lock(
         ):
             if not command:
                 status = DONE  # a signal is the regular way to release it
-                _show(settings, await client.get(lock.key))
+                _show_range(settings, await client.get(lock.key))
                 await sleep_forever()
             variables = {"ETCD_LOCK_KEY": os.fsdecode(lock.key), "ETCD_LOCK_REV": str(lock.revision)}
             jobs = Supervisor(as_etcdctl=settings.as_etcdctl)
@@ -115,7 +115,7 @@ def _lock(
             raise Interrupted("interrupted; the lock is not held")
         return status
 
-    return _run(settings, hold_until_signal)
+    return _run_until_wait_expires(settings, hold_until_signal)
 
 
 def _program_of(command: Sequence[str]) -> str:
@@ -156,30 +156,30 @@ def _elect(
         wait = _wait_limit(settings, wait)
 
     async def campaign(client: Client) -> int:
-        won = False
+        has_won = False
 
         async def lead() -> None:
-            nonlocal won
+            nonlocal has_won
             block = client.election(name, ttl=ttl).campaign(value or b"", timeout=wait)
             waiting = after_wait(
                 block, client, name, "the leadership", is_quiet=_waits_quietly(settings, wait)
             )
             async with waiting as leadership:
-                won = True
-                _show(settings, await client.get(leadership.key))
+                has_won = True
+                _show_range(settings, await client.get(leadership.key))
                 await sleep_forever()
 
         await until_signal(lead)
-        if not won:
+        if not has_won:
             raise Interrupted("interrupted; not elected")
         return DONE
 
     async def observe(client: Client) -> int:
         with client.election(name).observe() as observation:
             while True:
-                _show(settings, await observation.receive())
+                _show_range(settings, await observation.receive())
 
-    return _run(settings, observe if listen else campaign, writes=not listen)
+    return _run_until_wait_expires(settings, observe if listen else campaign, writes=not listen)
 
 
 def _wait_limit(settings: Settings, wait: float | None) -> float | None:
@@ -195,7 +195,9 @@ def _waits_quietly(settings: Settings, wait: float | None) -> bool:
     return settings.as_etcdctl or wait == 0
 
 
-def _run(settings: Settings, operate: Callable[[Client], Awaitable[int]], *, writes: bool = True) -> int:
+def _run_until_wait_expires(
+    settings: Settings, operate: Callable[[Client], Awaitable[int]], *, writes: bool = True
+) -> int:
     try:
         return with_client(settings, operate, writes=writes)
     except WaitExpired as expired:
@@ -203,5 +205,5 @@ def _run(settings: Settings, operate: Callable[[Client], Awaitable[int]], *, wri
         return WAIT_EXPIRED
 
 
-def _show(settings: Settings, reply: RangeResponse) -> None:
+def _show_range(settings: Settings, reply: RangeResponse) -> None:
     write_reply(settings, reply, lambda: replies.simple_range(reply, replies.show_as(hex=settings.hex)))

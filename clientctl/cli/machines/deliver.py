@@ -32,23 +32,28 @@ class _Deliver(Command):
     example because a path does not exist."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        typed = list(args)
+        original_args = list(args)
         try:
             return super().parse_args(ctx, args)
         except click.UsageError:
             if not ctx.resilient_parsing:
-                lenient = self.make_context(
-                    ctx.info_name, typed, ctx.parent, resilient_parsing=True, ignore_unknown_options=True
+                lenient_context = self.make_context(
+                    ctx.info_name,
+                    original_args,
+                    ctx.parent,
+                    resilient_parsing=True,
+                    ignore_unknown_options=True,
                 )
-                if lenient.params.get("upgrade") and not lenient.params.get("dry_run"):
-                    _record_attempt(directory_of(lenient) or lenient.params.get("given"))
+                if lenient_context.params.get("upgrade") and not lenient_context.params.get("dry_run"):
+                    _record_attempt(directory_of(lenient_context) or lenient_context.params.get("given"))
             raise
 
 
-def _record_attempt(given: Path | str | None) -> int:
+def _record_attempt(directory_flag: Path | str | None) -> int:
     """Record that an upgrade is attempted, so that a later --rollback knows if it changed no server. Return
     the exit status."""
-    if not (directory := plans.find_directory(Path(given) if given else None)).is_dir():
+    directory = plans.find_directory(Path(directory_flag) if directory_flag else None)
+    if not directory.is_dir():
         return DONE
     return run_in_directory(directory, lambda _: attempts.record(directory), changes=False)
 
@@ -158,9 +163,12 @@ def _check_rollback_flags(*, chooses_release: bool, changes_cluster: bool) -> No
         )
 
 
-def _run_delivery(options: Options, given: Path | None, wait_s: float, *, dry_run: bool, asks: bool) -> int:
-    """Plan the delivery, apply it once it is approved, and return the exit status. `given` is --dir."""
-    failed: list[str] = []
+def _run_delivery(
+    options: Options, directory_flag: Path | None, wait_s: float, *, dry_run: bool, asks: bool
+) -> int:
+    """Plan the delivery, apply it once it is approved, and return the exit status. `directory_flag` is
+    --dir."""
+    failed_names: list[str] = []
 
     def deliver(certificates: CertificateDirectory) -> None:
         folders = plans.folders_of(certificates)
@@ -169,17 +177,21 @@ def _run_delivery(options: Options, given: Path | None, wait_s: float, *, dry_ru
             delivery = Delivery(folders, connections, wait_s, plans.progress, options)
             if plans.approve(delivery.plan, dry_run=dry_run, asks=asks):
                 delivery.apply()
-        failed.extend(plans.report(delivery.outcomes, only_failures=dry_run))
-        if options.records_attempt and not failed:
+        failed_names.extend(plans.report(delivery.outcomes, only_failures=dry_run))
+        if options.records_attempt and not failed_names:
             attempts.forget(certificates.directory)
-        if shows_next_commands and not (failed or dry_run):
+        if shows_next_commands and not (failed_names or dry_run):
             has_users = bool(folders.last_seen(()).requires_auth)
-            say("\n".join(_next_commands(folders.description, connections.ssh, given, has_users=has_users)))
+            say(
+                "\n".join(
+                    _next_commands(folders.description, connections.ssh, directory_flag, has_users=has_users)
+                )
+            )
 
-    status = run_in_directory(plans.find_directory(given), deliver)
-    if failed:
-        say_error(f"the delivery {'would fail' if dry_run else 'failed'} for {', '.join(failed)}")
-    return NOT_DONE if failed else status
+    status = run_in_directory(plans.find_directory(directory_flag), deliver)
+    if failed_names:
+        say_error(f"the delivery {'would fail' if dry_run else 'failed'} for {', '.join(failed_names)}")
+    return NOT_DONE if failed_names else status
 
 
 def _next_commands(

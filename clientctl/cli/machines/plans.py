@@ -99,15 +99,15 @@ def approve(plan: Plan, *, dry_run: bool, asks: bool) -> bool:
     if plan.refusal:
         return False
     is_final = any(step.is_final for step in plan.steps)
-    lines = (
-        [f"The plan{' (! marks permanent steps, wider access, and downgrades)' if is_final else ''}:"]
-        if plan.steps
-        else []
-    )
+    lines = []
+    if plan.steps:
+        legend = " (! marks permanent steps, wider access, and downgrades)" if is_final else ""
+        lines.append(f"The plan{legend}:")
     lines += [f"{'! ' if step.is_final else ''}{step.name}: {step.text}" for step in plan.steps]
     lines += [f"{note}." for note in plan.notes]
     lines += [f"Warning: {warning}." for warning in plan.warnings]
-    lines += [] if dry_run else [f"Problem: {name}: {text}." for name, text in plan.problems]
+    if not dry_run:
+        lines += [f"Problem: {name}: {text}." for name, text in plan.problems]
     for line in lines:
         (print_line if dry_run else progress)(line)
     if dry_run:

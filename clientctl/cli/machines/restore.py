@@ -74,11 +74,13 @@ def _restore(
     def restore(certificates: CertificateDirectory) -> None:
         folders = plans.folders_of(certificates)
         with logins(folders.description.ssh_key, plans.progress) as connections:
-            run = Restore(folders, connections, wait, plans.progress, options, source)
-            if plans.approve(run.plan, dry_run=dry_run, asks=not yes):
-                _apply(run)
-        failed.extend(plans.report(run.outcomes, only_failures=dry_run or bool(run.plan.refusal)))
-        if (names := ", ".join(failed)) and run.is_done:
+            restoration = Restore(folders, connections, wait, plans.progress, options, source)
+            if plans.approve(restoration.plan, dry_run=dry_run, asks=not yes):
+                _apply(restoration)
+        failed.extend(
+            plans.report(restoration.outcomes, only_failures=dry_run or bool(restoration.plan.refusal))
+        )
+        if (names := ", ".join(failed)) and restoration.is_done:
             say_error(
                 f"the data is in place, but {names} failed; continue with `deliver`, not with `restore`"
             )
@@ -89,13 +91,13 @@ def _restore(
     return NOT_DONE if failed else status
 
 
-def _apply(run: Restore) -> None:
+def _apply(restoration: Restore) -> None:
     try:
-        run.apply()
+        restoration.apply()
     except BaseException as error:
         if not is_interrupt(error):
             raise
-        raise Interrupted(f"interrupted: {run.interruption()}") from None
+        raise Interrupted(f"interrupted: {restoration.interruption()}") from None
 
 
 def _source(

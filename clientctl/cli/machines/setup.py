@@ -120,22 +120,22 @@ def _setup(
     certificates of those that were removed are revoked. Each machine is reached at its first HOST. This
     command does not change any machine: run `deliver` next.
     """
-    values = {"cluster": cluster, "backup": backup, "ssh-user": ssh_user, "ssh-key": ssh_key}
-    values |= {"renew-on": renew_on, "lifetime": None if lifetime is None else f"{lifetime:g}d"}
+    new_settings = {"cluster": cluster, "backup": backup, "ssh-user": ssh_user, "ssh-key": ssh_key}
+    new_settings |= {"renew-on": renew_on, "lifetime": None if lifetime is None else f"{lifetime:g}d"}
 
     def write(certificates: CertificateDirectory) -> None:
         is_new = not certificates.exists
         if rebuild_from is not None:
             destinations = dict(map(_split_destination, ssh))
             rebuild(directory, rebuild_from, ssh_user or "", ssh_key or "", destinations, plans.progress)
-        file = _edited(certificates, _holders(added), remove, values)
+        file = _edit_description(certificates, _parse_holders(added), remove, new_settings)
         if nginx is not None:
             file.set("nginx", nginx or None)
         for name, destination in map(_split_destination, ssh):
             file.set_ssh(name, destination)
         description = file.description()
-        is_chosen_now = renew_on is not None or lifetime is not None
-        if is_chosen_now and description.renew_on and description.certificate_days < RENEWED_DAYS_MIN:
+        changes_renewal = renew_on is not None or lifetime is not None
+        if changes_renewal and description.renew_on and description.certificate_days < RENEWED_DAYS_MIN:
             raise click.UsageError(
                 "certificates must stay valid even if the daily renewal fails for several days; give "
                 f"--lifetime {RENEWED_DAYS_MIN}d or more"
@@ -147,12 +147,12 @@ def _setup(
         if is_new:
             say(f"Wrote {file.path}. Keep {directory} secret, and back it up.")
         print_changes(changes, only_warnings=is_new)
-        if is_new or is_chosen_now:
+        if is_new or changes_renewal:
             say(_cost_of_renewal(description, granted_days))
         _say_what_is_next(
             MachineFolders(certificates, description, granted_days),
             file.path,
-            has_changed=bool(changes) or is_chosen_now,
+            has_changed=bool(changes) or changes_renewal,
         )
 
     return run_in_directory(directory, write)
@@ -179,26 +179,26 @@ def _cost_of_renewal(description: Description, days: float) -> str:
     """Say how the certificates stay valid, and what that choice costs."""
     days = min(days, CA_DAYS)
     lifetime = f"{days:g} days" if days > 1 and days % 1 == 0 else format_duration(round(days * 86_400))
-    lasting = f"Certificates last {lifetime}"
+    opening = f"Certificates last {lifetime}"
     if name := description.renew_on:
         return (
-            f"{lasting}, and {name} renews them daily. To allow this, `deliver` copies the CA keys to "
+            f"{opening}, and {name} renews them daily. To allow this, `deliver` copies the CA keys to "
             f"{name}: anyone who controls that machine can assume any identity in the cluster."
         )
     if description.lifetime_days:
         return (
-            f"{lasting}: run `setup` and `deliver` during the last third of that time, or the cluster will "
+            f"{opening}: run `setup` and `deliver` during the last third of that time, or the cluster will "
             "stop. The CA keys stay on this computer, but a stolen server key can be used to impersonate "
             "that server until its certificate expires."
         )
     return (
-        f"{lasting}, and then the cluster stops. To prevent this, give --renew-on NAME to have a machine "
+        f"{opening}, and then the cluster stops. To prevent this, give --renew-on NAME to have a machine "
         "renew them (it receives the CA keys); or give --lifetime 1825d (a stolen key then stays valid for "
         "just as long); or enable raftd-renewal.timer on this machine (which must then stay on)."
     )
 
 
-def _holders(flags: dict[str, tuple[str, ...]]) -> list[Holder]:
+def _parse_holders(flags: dict[str, tuple[str, ...]]) -> list[Holder]:
     holders = []
     for role in (Role.NODE, Role.PROXY, Role.CLIENT, Role.ADMIN):
         for text in flags[role]:
@@ -209,27 +209,29 @@ def _holders(flags: dict[str, tuple[str, ...]]) -> list[Holder]:
     return holders
 
 
-def _edited(
+def _edit_description(
     certificates: CertificateDirectory,
     added: list[Holder],
     removed: tuple[str, ...],
-    values: dict[str, str | None],
+    new_settings: dict[str, str | None],
 ) -> DescriptionFile:
     """Return the directory's description with the flags' changes. Raises CertificatesRefused."""
     check_holders(added)
-    if both := sorted({machine.name for machine in added} & set(removed)):
-        raise InvalidSetup(f"{both[0]} is both added and removed; run setup once for each")
+    if contradictory := sorted({machine.name for machine in added} & set(removed)):
+        raise InvalidSetup(f"{contradictory[0]} is both added and removed; run setup once for each")
     file = DescriptionFile(certificates.directory)
-    known: list[Holder] = []
+    issued_holders: list[Holder] = []
     if certificates.exists:
-        known = [*certificates.holders(), *certificates.holders(revoked=True)]
+        issued_holders = [*certificates.holders(), *certificates.holders(revoked=True)]
         file = file if file.exists else adopt(certificates)
     for name in removed:
-        if not file.remove(name) and (name == "root" or name not in [machine.name for machine in known]):
+        if not file.remove(name) and (
+            name == "root" or name not in [machine.name for machine in issued_holders]
+        ):
             raise InvalidSetup(f"--remove {name}: {file.path} has no such machine or person")
     for holder in added:
         file.add(holder)
-    for setting, value in values.items():
+    for setting, value in new_settings.items():
         if value is not None:
             file.set(setting, value)
     return file

@@ -31,7 +31,8 @@ def _disarm(settings: Settings) -> int:
     """Clear all alarms, and list them. Exits with 3 if one remains because its cause persists."""
 
     async def disarm(client: FastStartClient) -> tuple[AlarmResponse, AlarmResponse, dict[int, str]]:
-        cleared, left = await client.alarm_disarm(), await client.alarm_list()
+        cleared = await client.alarm_disarm()
+        left = await client.alarm_list()
         return cleared, left, await _member_names(client, settings, cleared, left)
 
     cleared, left, names = with_fast_start(settings, disarm)

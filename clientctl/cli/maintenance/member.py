@@ -75,25 +75,25 @@ def _list(settings: Settings, consistency: str) -> int:
 def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
     """Add a member, and show how to start it. It becomes a voter automatically once it has caught up."""
 
-    shown = name if is_text(name) else ""
+    sent_name = name if is_text(name) else ""
 
     async def add(client: FastStartClient) -> Any:
         if not settings.as_etcdctl:
-            _check_new(settings, name, await client.member_list())
-        return await client.member_add(peer_urls.split(","), learner=learner, name=shown)
+            _check_name_is_unused(settings, name, await client.member_list())
+        return await client.member_add(peer_urls.split(","), learner=learner, name=sent_name)
 
     reply = with_fast_start(settings, add, writes=True)
-    part = " as learner " if learner else " "
-    _show(
+    as_learner = " as learner " if learner else " "
+    _show_reply(
         settings,
         reply,
-        f"Member {reply.member.ID:16x} added{part}to cluster {reply.header.cluster_id:16x}\n",
+        f"Member {reply.member.ID:16x} added{as_learner}to cluster {reply.header.cluster_id:16x}\n",
         _start_settings(settings, name, reply.member, reply.members),
     )
     return DONE
 
 
-def _check_new(settings: Settings, name: str, listed: MemberListResponse) -> None:
+def _check_name_is_unused(settings: Settings, name: str, listed: MemberListResponse) -> None:
     """Raise click's UsageError if a member has this name already, because the new one could not join."""
     if any(member.name == name for member in listed.members):
         remedy = place_of(settings).format(
@@ -108,25 +108,25 @@ def _start_settings(settings: Settings, name: str, added: Member, members: Seque
     """Return the etcd environment variables for starting the new member. Unless this runs as etcdctl, the
     same settings follow for a configuration file, as comments, so that a shell can still evaluate the
     lines."""
-    cluster = [
+    initial_cluster = [
         f"{name if member.ID == added.ID else member.name}={url}"
         for member in members
         if member.name or member.ID == added.ID
         for url in member.peerURLs
     ]
     peer_urls = ",".join(added.peerURLs)
-    in_file = {
+    file_settings = {
         "listen-peer-urls": peer_urls,
         "initial-advertise-peer-urls": peer_urls,
-        "initial-cluster": ",".join(cluster),
+        "initial-cluster": ",".join(initial_cluster),
         "initial-cluster-state": "existing",
     }
-    about = f"Or, in /etc/raftd/{name}.toml, with its client URLs, certificates and initial-cluster-token:"
-    comments = () if settings.as_etcdctl else (about, *as_toml(in_file).splitlines())
+    heading = f"Or, in /etc/raftd/{name}.toml, with its client URLs, certificates and initial-cluster-token:"
+    comments = () if settings.as_etcdctl else (heading, *as_toml(file_settings).splitlines())
     return "\n".join(
         (
             f'ETCD_NAME="{name}"',
-            f'ETCD_INITIAL_CLUSTER="{",".join(cluster)}"',
+            f'ETCD_INITIAL_CLUSTER="{",".join(initial_cluster)}"',
             f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{peer_urls}"',
             'ETCD_INITIAL_CLUSTER_STATE="existing"',
             *(f"#{line}" for line in comments),
@@ -138,7 +138,9 @@ def _start_settings(settings: Settings, name: str, added: Member, members: Seque
 @_MEMBER
 def _remove(settings: Settings, member: str) -> int:
     """Remove a member. Its node stops."""
-    return _change(settings, member, lambda client, found: client.member_remove(found.ID), "removed from")
+    return _change_member(
+        settings, member, lambda client, target: client.member_remove(target.ID), "removed from"
+    )
 
 
 @subcommand(GROUP, "update", formats=REPLY_FORMATS)
@@ -147,14 +149,18 @@ def _remove(settings: Settings, member: str) -> int:
 def _update(settings: Settings, member: str, peer_urls: str) -> int:
     """Change a member's peer URLs."""
     urls = peer_urls.split(",")
-    return _change(settings, member, lambda client, found: client.member_update(found.ID, urls), "updated in")
+    return _change_member(
+        settings, member, lambda client, target: client.member_update(target.ID, urls), "updated in"
+    )
 
 
 @subcommand(GROUP, "promote", formats=REPLY_FORMATS)
 @_MEMBER
 def _promote(settings: Settings, member: str) -> int:
     """Promote a learner that has caught up to a voter."""
-    return _change(settings, member, lambda client, found: client.member_promote(found.ID), "promoted in")
+    return _change_member(
+        settings, member, lambda client, target: client.member_promote(target.ID), "promoted in"
+    )
 
 
 @subcommand(GROUP, "replace", formats=REPLY_FORMATS)
@@ -169,11 +175,11 @@ def _replace(settings: Settings, member: str) -> int:
         deliver = Command("deliver", "--replace", member)
         add = Command("member add", member, "--peer-urls", "URL")
         remedy = place_of(settings).format((". If it was removed, add it again: run ", deliver, ", or ", add))
-        found = find_member(await client.member_list(), member, remedy=remedy)
-        return found, await replaced(client, found)
+        target = find_member(await client.member_list(), member, remedy=remedy)
+        return target, await replaced(client, target)
 
     lost, reply = with_client(settings, replace, writes=True)
-    _show(
+    _show_reply(
         settings,
         reply,
         f"Member {lost.ID:16x} replaced by {reply.member.ID:16x} in cluster {reply.header.cluster_id:16x}\n",
@@ -207,23 +213,31 @@ def _other_endpoints(
 ) -> Sequence[str]:
     """Return the endpoints other than the lost member's, followed by the remaining members' client URLs, in
     case all given endpoints belong to the lost member."""
-    tried = {parse_endpoint(url) for url in lost.clientURLs}
-    given = [endpoint for endpoint in endpoints if parse_endpoint(endpoint) not in tried]
-    return [*given, *urls_to_cluster([url for member in remaining for url in member.clientURLs], cluster_id)]
+    lost_addresses = {parse_endpoint(url) for url in lost.clientURLs}
+    other_endpoints = [endpoint for endpoint in endpoints if parse_endpoint(endpoint) not in lost_addresses]
+    return [
+        *other_endpoints,
+        *urls_to_cluster([url for member in remaining for url in member.clientURLs], cluster_id),
+    ]
 
 
-def _change(
-    settings: Settings, member: str, change: Callable[[FastStartClient, Member], Awaitable[Any]], done: str
+def _change_member(
+    settings: Settings,
+    member: str,
+    change: Callable[[FastStartClient, Member], Awaitable[Any]],
+    verb_phrase: str,
 ) -> int:
 
     async def find_and_change(client: FastStartClient) -> Any:
         listed = await client.member_list()
-        found = find_member(listed, member, is_id=settings.as_etcdctl)
-        return found, await change(client, found)
+        target = find_member(listed, member, is_id=settings.as_etcdctl)
+        return target, await change(client, target)
 
-    found, reply = with_fast_start(settings, find_and_change, writes=True)
-    name = f" ({printable(found.name.encode())})" if found.name and not settings.as_etcdctl else ""
-    _show(settings, reply, f"Member {found.ID:16x}{name} {done} cluster {reply.header.cluster_id:16x}")
+    target, reply = with_fast_start(settings, find_and_change, writes=True)
+    name = f" ({printable(target.name.encode())})" if target.name and not settings.as_etcdctl else ""
+    _show_reply(
+        settings, reply, f"Member {target.ID:16x}{name} {verb_phrase} cluster {reply.header.cluster_id:16x}"
+    )
     return DONE
 
 
@@ -239,11 +253,13 @@ def find_member(listed: MemberListResponse, member: str, *, is_id: bool = False,
     if is_id and re.fullmatch("[0-9a-fA-F]{1,16}", member):
         return Member(ID=int(member, 16))
     # A new or replaced member has no name until it starts.
-    known = ", ".join(candidate.name or f"{candidate.ID:x} (not started yet)" for candidate in listed.members)
-    raise click.UsageError(f"there is no member {member}; the members are {known}{remedy}")
+    member_names = ", ".join(
+        candidate.name or f"{candidate.ID:x} (not started yet)" for candidate in listed.members
+    )
+    raise click.UsageError(f"there is no member {member}; the members are {member_names}{remedy}")
 
 
-def _show(settings: Settings, reply: Any, *lines: str) -> None:
+def _show_reply(settings: Settings, reply: Any, *lines: str) -> None:
     write_reply(
         settings,
         reply,

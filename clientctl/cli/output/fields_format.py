@@ -23,12 +23,12 @@ def as_lines(lines: Iterable[str]) -> bytes:
 def field(name: str, value: str | bytes | int) -> str:
     """Format one field. Strings are quoted."""
     if isinstance(value, bool):
-        shown = "true" if value else "false"
+        text = "true" if value else "false"
     elif isinstance(value, int):
-        shown = str(value)
+        text = str(value)
     else:
-        shown = quoted(value if isinstance(value, bytes) else value.encode("utf-8", "surrogateescape"))
-    return f'"{name}" : {shown}'
+        text = quoted(value if isinstance(value, bytes) else value.encode("utf-8", "surrogateescape"))
+    return f'"{name}" : {text}'
 
 
 def pair_lines(pair: Any, prefix: str = "") -> str:

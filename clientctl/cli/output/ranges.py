@@ -51,12 +51,12 @@ class _Json(RangeOutput):
     def __init__(self, show: Show, hex_leases: bool) -> None:
         super().__init__(show)
         self._hex_leases = hex_leases
-        self._has_begun = self._has_pairs = self._more = False
+        self._has_begun = self._has_pairs = self._has_more = False
         self._count = 0
 
     def page(self, page: RangeResponse) -> bytes:
         pairs = ",".join([json_pair(pair, self._hex_leases) for pair in page.kvs])
-        self._more = page.more
+        self._has_more = page.more
         if self._has_begun:
             return f",{pairs}".encode() if pairs else b""
         self._has_begun, self._has_pairs, self._count = True, bool(pairs), page.count
@@ -64,7 +64,7 @@ class _Json(RangeOutput):
         return (f'{{"header":{header}' + (f',"kvs":[{pairs}' if pairs else "")).encode()
 
     def end(self) -> bytes:
-        more = b',"more":true' if self._more else b""
+        more = b',"more":true' if self._has_more else b""
         count = b',"count":%d' % self._count if self._count else b""
         return (b"]" if self._has_pairs else b"") + more + count + b"}\n"
 
@@ -75,18 +75,18 @@ class _Fields(RangeOutput):
     def __init__(self, show: Show) -> None:
         super().__init__(show)
         self._count: int | None = None
-        self._more = False
+        self._has_more = False
 
     def page(self, page: RangeResponse) -> bytes:
         lines = [pair_lines(pair) for pair in page.kvs]
-        self._more = page.more
+        self._has_more = page.more
         if self._count is None:
             self._count = page.count
             lines = [*header_lines(page.header), *lines]
         return as_lines(lines)
 
     def end(self) -> bytes:
-        return as_lines([field("More", self._more), field("Count", self._count or 0)])
+        return as_lines([field("More", self._has_more), field("Count", self._count or 0)])
 
 
 class _Protobuf(RangeOutput):
@@ -95,16 +95,18 @@ class _Protobuf(RangeOutput):
     def __init__(self, show: Show) -> None:
         super().__init__(show)
         self._count: int | None = None
-        self._more = False
+        self._has_more = False
 
     def page(self, page: RangeResponse) -> bytes:
-        self._more = page.more
-        header = page.header if self._count is None else None
-        self._count = page.count if self._count is None else self._count
+        self._has_more = page.more
+        header = None
+        if self._count is None:  # the first page
+            header = page.header
+            self._count = page.count
         return RangeResponse(header=header, kvs=page.kvs).SerializeToString()
 
     def end(self) -> bytes:
-        return RangeResponse(more=self._more, count=self._count or 0).SerializeToString()
+        return RangeResponse(more=self._has_more, count=self._count or 0).SerializeToString()
 
 
 class _PairTable(RangeOutput):

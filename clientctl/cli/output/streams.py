@@ -91,7 +91,8 @@ def write(data: bytes) -> None:
 def spooled() -> Iterator[None]:
     """Let `write` and `say` queue their output for a slow reader, and wait for it only at the end of the
     block. Raises `NotShown`."""
-    token = _spool.set(spool := Spool())
+    spool = Spool()
+    token = _spool.set(spool)
     try:
         yield
     except BaseException as error:

@@ -38,7 +38,7 @@ _DAYS = click.option(
 GROUP = subgroup(root, "certs")
 
 
-def _directory[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
+def _directory_option[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     return click.option(
         "--dir",
         "directory",
@@ -50,34 +50,28 @@ def _directory[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     )(function)
 
 
-def _holders[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
-    for flag, metavar, about in reversed(
-        (
-            (
-                "--node",
-                "NAME=HOST[,HOST]",
-                "The --name of a raftd node, and the hosts at which it is reached.",
-            ),
-            ("--proxy", "NAME=HOST[,HOST]", "A proxyd, and the hosts at which clients reach it."),
-            ("--client", "NAME", "A client that may read and write keys."),
-            ("--admin", "NAME", "A client that may also manage members, snapshots and alarms."),
-        )
-    ):
-        function = click.option(flag, multiple=True, metavar=metavar, help=f"{about} May be repeated.")(
-            function
-        )
+def _holder_options[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
+    options = (
+        ("--node", "NAME=HOST[,HOST]", "The --name of a raftd node, and the hosts at which it is reached."),
+        ("--proxy", "NAME=HOST[,HOST]", "A proxyd, and the hosts at which clients reach it."),
+        ("--client", "NAME", "A client that may read and write keys."),
+        ("--admin", "NAME", "A client that may also manage members, snapshots and alarms."),
+    )
+    for flag, metavar, help_text in reversed(options):
+        add_option = click.option(flag, multiple=True, metavar=metavar, help=f"{help_text} May be repeated.")
+        function = add_option(function)
     return function
 
 
 @subcommand(GROUP, "init")
-@_directory
+@_directory_option
 @click.option(
     "--cluster",
     default="raftd-cluster",
     show_default=True,
     help="The nodes' --initial-cluster-token. Certificates issued for another cluster are rejected.",
 )
-@_holders
+@_holder_options
 @_DAYS
 @click.option(
     "--authority-days",
@@ -113,8 +107,8 @@ def _init(
 
 
 @subcommand(GROUP, "issue")
-@_directory
-@_holders
+@_directory_option
+@_holder_options
 @_DAYS
 def _issue(
     settings: Settings,
@@ -134,7 +128,8 @@ def _issue(
         raise click.UsageError("give --node, --proxy, --client or --admin")
 
     def issue(certificates: CertificateDirectory) -> None:
-        file, granted_days = DescriptionFile(directory), days or certificates.default_days
+        file = DescriptionFile(directory)
+        granted_days = days or certificates.default_days
         if file.exists:
             for holder in holders:
                 if holder.name != OPERATOR:
@@ -151,7 +146,7 @@ def _issue(
 
 
 @subcommand(GROUP, "renew")
-@_directory
+@_directory_option
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--all", "renew_all", is_flag=True, help="Renew all certificates, even those that are not due.")
 @_DAYS
@@ -176,7 +171,7 @@ def _renew(
 
 
 @subcommand(GROUP, "extend")
-@_directory
+@_directory_option
 @click.argument("folders", metavar="[FOLDER]...", nargs=-1, type=click.Path(path_type=Path))
 @click.option(
     "--days",
@@ -204,7 +199,7 @@ def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days
 
 
 @subcommand(GROUP, "revoke")
-@_directory
+@_directory_option
 @click.argument("name")
 def _revoke(settings: Settings, directory: Path, name: str) -> int:
     """Revoke all certificates of the holder NAME, and write new revocation lists for nodes and proxies.
@@ -233,7 +228,7 @@ def _revoke(settings: Settings, directory: Path, name: str) -> int:
 
 
 @subcommand(GROUP, "export")
-@_directory
+@_directory_option
 @click.argument("name")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
@@ -254,7 +249,7 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
 
 
 @subcommand(GROUP, "show", formats=COLUMN_FORMATS)
-@_directory
+@_directory_option
 def _show(settings: Settings, directory: Path) -> int:
     """Show all certificates and CAs: identity, expiry, and state (valid, due, expired or revoked)."""
 
@@ -264,8 +259,8 @@ def _show(settings: Settings, directory: Path) -> int:
         keys = ("holder", "kind", "identity", "expires", "state")
         headings = [key.upper() for key in keys]
         if settings.write_out == "json":
-            shown = [dict(zip(keys, row, strict=True)) for row in rows]
-            write(replies.json_line(shown))
+            objects = [dict(zip(keys, row, strict=True)) for row in rows]
+            write(replies.json_line(objects))
         elif settings.write_out == "table":
             write(replies.table(headings, rows))
         else:
@@ -307,9 +302,10 @@ def _parse_holders(
     ):
         for text in texts:
             name, equals, hosts = text.partition("=")
-            if bool(equals) != (role in (Role.NODE, Role.PROXY)):
-                wanted = "only a name" if equals else "NAME=HOST[,HOST]"
-                raise click.UsageError(f"--{role} {text}: give {wanted}")
+            needs_hosts = role in (Role.NODE, Role.PROXY)
+            if bool(equals) != needs_hosts:
+                expected = "NAME=HOST[,HOST]" if needs_hosts else "only a name"
+                raise click.UsageError(f"--{role} {text}: give {expected}")
             holders.append(Holder(name, role, tuple(host for host in hosts.split(",") if host)))
     return holders
 

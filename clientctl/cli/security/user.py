@@ -16,7 +16,7 @@ lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from clientctl.tools.users.passwords import change_password
 lazy from raftd.shared.pb.auth_pb2 import AuthUserGetResponse
 
-_OR_NONE = ", or --no-password for a user with a certificate"
+_NO_PASSWORD_HINT = ", or --no-password for a user with a certificate"
 _USER = click.argument("user", callback=parse_text)
 _ROLE = click.argument("role", callback=parse_text)
 _INTERACTIVE = click.option(
@@ -46,16 +46,17 @@ def _add(
     """Add a user. With --no-password or --new-user-password, the name may contain colons."""
     name, separator, password = user.partition(":")
     if no_password or new_user_password:
-        name, password = user, "" if no_password else str(new_user_password)
+        name = user
+        password = "" if no_password else str(new_user_password)
     if not name:
         raise click.UsageError("empty user name is not allowed")
     if not settings.as_etcdctl:
         if no_password and new_user_password is not None:
             raise click.UsageError("--no-password and --new-user-password are mutually exclusive")
         if not (password or no_password) and (separator or new_user_password is not None):
-            raise click.UsageError(f"the password is empty; give one{_OR_NONE}")
+            raise click.UsageError(f"the password is empty; give one{_NO_PASSWORD_HINT}")
     if not (separator or no_password or new_user_password):
-        password = _read_password(settings, name, interactive=interactive, or_else=_OR_NONE)
+        password = _read_password(settings, name, interactive=interactive, or_else=_NO_PASSWORD_HINT)
     options = {"no_password": no_password}
     return change(settings, "UserAdd", f"User {name} created", name=name, password=password, options=options)
 
@@ -74,19 +75,23 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
     """Show the roles of a user."""
 
     async def get(client: FastStartClient) -> tuple[AuthUserGetResponse, bytes]:
-        found = await client.call_auth("UserGet", name=user)
+        user_reply = await client.call_auth("UserGet", name=user)
         roles = []
         if detail:
-            for role in found.roles:
+            for role in user_reply.roles:
                 reply = await client.call_auth("RoleGet", role=role)
                 roles += [b"\n", simple_role(settings, role, reply)]
-        return found, b"".join(roles)
+        return user_reply, b"".join(roles)
 
-    found, roles = with_fast_start(settings, get)
+    user_reply, roles = with_fast_start(settings, get)
     if detail:
         write(f"User: {user}\n".encode() + roles)
     else:
-        write_reply(settings, found, lambda: f"User: {user}\n{' '.join(('Roles:', *found.roles))}\n".encode())
+        write_reply(
+            settings,
+            user_reply,
+            lambda: f"User: {user}\n{' '.join(('Roles:', *user_reply.roles))}\n".encode(),
+        )
     return DONE
 
 
@@ -141,12 +146,12 @@ def _read_password(settings: Settings, user: str, *, interactive: bool, or_else:
             raise click.UsageError("empty password")
         return passwords.checked(words[0].decode("utf-8", "surrogateescape") if settings.as_etcdctl else line)
     password = passwords.ask(f"Password of {user}")
-    again = password and passwords.ask(f"Type password of {user} again for confirmation")
-    if not again:
+    repeated = password and passwords.ask(f"Type password of {user} again for confirmation")
+    if not repeated:
         raise click.UsageError(
             "cannot prompt for the password without a terminal: give it twice on standard input, or once "
             f"with --interactive=false{or_else}"
         )
-    if password != again:
+    if password != repeated:
         raise click.UsageError("given passwords are different")
     return passwords.checked(password)

@@ -56,6 +56,7 @@ def _user(entry: Mapping[str, Any]) -> User:
     for permission in entry["permissions"]:
         if not (permission.get("all") or permission["prefix"]):
             raise click.UsageError(f"a prefix of {name} is empty; if you mean all keys, write `all: true`")
-        keys, access = below(permission.get("prefix", "")), permission["access"]
+        keys = below(permission.get("prefix", ""))
+        access = permission["access"]
         permissions[keys] = access if permissions.get(keys, access) == access else "readwrite"
     return User(name, permissions, password=password and checked(password))

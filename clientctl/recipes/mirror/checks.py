@@ -51,14 +51,16 @@ async def refuse_other_keys(source: Side, destination: Side, prefixes: Prefixes,
     if (copy := await destination.retry(copies.next)) is None:
         return
     original = await source.retry(originals.next)
-    count, example = 0, b""
+    count = 0
+    example = b""
     # Both lists of keys are sorted, so one pass over each is enough.
     while copy is not None:
         wanted = prefixes.at_source(copy.key)
         while original is not None and original.key < wanted:
             original = await source.retry(originals.next)
         if original is None or original.key != wanted:
-            count, example = count + 1, example or copy.key
+            count = count + 1
+            example = example or copy.key
         copy = await destination.retry(copies.next)
     if count:
         keys = (

@@ -46,10 +46,10 @@ class LeaseCopies:
         self._by_original: dict[int, _Copy] = {}
         """The copies that further keys may join."""
         self._by_key: dict[bytes, _Copy] = {}
-        self._revoking = trio.CapacityLimiter(limits.lease_calls_max)
+        self._revocation_slots = trio.CapacityLimiter(limits.lease_calls_max)
         self._source_answers = True
         self._source_changed = trio.Event()
-        self._expired: set[int] = set()
+        self._expired_originals: set[int] = set()
         self._has_expired = trio.Event()
 
     async def write(
@@ -62,12 +62,12 @@ class LeaseCopies:
             needed = [copy for copy in dict.fromkeys(copies) if copy is not None]
             await self._grant_all([copy for copy in needed if not copy.id])
             try:
-                await write(list(map(_attached, changes, copies, strict=True)))
+                await write(list(map(_attach_to_copy, changes, copies, strict=True)))
                 break
             except InvalidRequest as error:
                 if not (needed and errors.LEASE_NOT_FOUND.matches(error)):
                     raise
-            await for_each(needed, self._check, self._limits.lease_calls_max)
+            await for_each(needed, self._check_alive, self._limits.lease_calls_max)
             await trio.sleep(self._limits.pause_min_s)
         for copy in unused:  # revoking it earlier would delete a key that was about to change its lease
             copy.in_use.cancel()
@@ -91,13 +91,14 @@ class LeaseCopies:
     async def expired(self) -> set[int]:
         """Wait until copies have expired before their originals, and return the ids of those originals."""
         await self._has_expired.wait()
-        expired, self._expired, self._has_expired = self._expired, set(), trio.Event()
+        expired, self._expired_originals, self._has_expired = self._expired_originals, set(), trio.Event()
         return expired
 
     def _assign(self, change: Change, unused: list[_Copy]) -> _Copy | None:
         """Return the copy for a change's key. If the key's former copy has no keys left, add that copy to
         `unused`."""
-        former, copy = self._by_key.pop(change.key, None), None
+        former = self._by_key.pop(change.key, None)
+        copy = None
         if isinstance(change, PutRequest) and change.lease:
             if (copy := self._by_original.get(change.lease)) is None:
                 copy = self._by_original[change.lease] = _Copy(change.lease)
@@ -116,18 +117,18 @@ class LeaseCopies:
             del self._by_original[copy.original]
         return is_current
 
-    def _lose(self, copy: _Copy) -> None:
+    def _on_copy_expired(self, copy: _Copy) -> None:
         if self._retire(copy):
-            self._expired.add(copy.original)
+            self._expired_originals.add(copy.original)
             self._has_expired.set()
 
-    async def _check(self, copy: _Copy) -> None:
-        found = await self._destination.retry(partial(self._destination.client.lease_time_to_live, copy.id))
-        if not found.grantedTTL:
-            self._lose(copy)
+    async def _check_alive(self, copy: _Copy) -> None:
+        reply = await self._destination.retry(partial(self._destination.client.lease_time_to_live, copy.id))
+        if not reply.grantedTTL:
+            self._on_copy_expired(copy)
 
     async def _grant_all(self, copies: Sequence[_Copy]) -> None:
-        ended: list[_Copy] = []
+        without_original: list[_Copy] = []
 
         async def grant(copy: _Copy) -> None:
             original = await self._source.retry(
@@ -136,15 +137,15 @@ class LeaseCopies:
             if original.grantedTTL:
                 granted, granted_at = await self._grant(original.grantedTTL)
                 copy.id = granted.ID
-                self._nursery.start_soon(self._keep, copy, granted.TTL, granted_at)
+                self._nursery.start_soon(self._keep_alive, copy, granted.TTL, granted_at)
             else:
                 self._retire(copy)
-                ended.append(copy)
+                without_original.append(copy)
 
         await for_each(copies, grant, self._limits.lease_calls_max)
-        if ended:
+        if without_original:
             shared, _ = await self._grant(self._limits.ended_ttl_s)
-            for copy in ended:
+            for copy in without_original:
                 copy.id = shared.ID
 
     async def _grant(self, ttl_s: int) -> tuple[LeaseGrantResponse, float]:
@@ -156,19 +157,19 @@ class LeaseCopies:
 
         return await self._destination.retry(attempt)
 
-    async def _keep(self, copy: _Copy, ttl_s: int, renewed_at: float) -> None:
+    async def _keep_alive(self, copy: _Copy, ttl_s: int, renewed_at: float) -> None:
         with copy.in_use:
             with suppress(LeaseLost):
                 while True:
-                    await self._until_source(answers=True)
+                    await self._wait_for_source(answers=True)
                     async with self._destination.client.keep_lease(
                         copy.id, ttl_s, granted_at=renewed_at
                     ) as lease:
-                        await self._until_source(answers=False)
+                        await self._wait_for_source(answers=False)
                         renewed_at = trio.current_time() + lease.remaining_s - ttl_s
-            self._lose(copy)
+            self._on_copy_expired(copy)
             return
-        async with self._revoking:
+        async with self._revocation_slots:
             with suppress(KeyValueError):  # the lease has no keys, and expires by itself if this fails
                 await self._destination.client.lease_revoke(copy.id)
 
@@ -177,12 +178,12 @@ class LeaseCopies:
             self._source_changed.set()
             self._source_answers, self._source_changed = answers, trio.Event()
 
-    async def _until_source(self, *, answers: bool) -> None:
+    async def _wait_for_source(self, *, answers: bool) -> None:
         while self._source_answers != answers:
             await self._source_changed.wait()
 
 
-def _attached(change: Change, copy: _Copy | None) -> Change:
+def _attach_to_copy(change: Change, copy: _Copy | None) -> Change:
     if isinstance(change, PutRequest) and copy is not None:
         return put_request(change.key, change.value, lease=copy.id)
     return change

@@ -91,7 +91,10 @@ def combined(revisions: Iterable[Sequence[Change]], limits: MirrorLimits) -> Ite
             is_full = len(batch) >= limits.operations_max or size + _size(change) > limits.bytes_max
             if batch and (is_full or not fits):
                 yield batch
-                batch, keys, size, fits = [], set(), 0, True
+                batch = []
+                keys = set()
+                size = 0
+                fits = True
             batch.append(change)
             keys.add(change.key)
             size += _size(change)

@@ -65,21 +65,25 @@ class JobClaims:
                         return reply
 
         reply = await transact(self._keys.claim(free, lease.id))
-        counted = free.attempts._replace(begun=free.attempts.begun + 1)
+        new_attempts = free.attempts._replace(begun=free.attempts.begun + 1)
         if reply.succeeded:
             pair = KeyValue(key=self._keys.claims + free.position, mod_revision=reply.header.revision)
             outcome = Outcome.of(reply.responses[-2].response_range.kvs).after(free.attempts)
-            return Claim(free.position, reply.responses[-1].response_range.kvs[0], counted, pair, outcome)
+            return Claim(
+                free.position, reply.responses[-1].response_range.kvs[0], new_attempts, pair, outcome
+            )
         if not is_uncertain:
             return None
         # An unanswered attempt may have made the claim.
         reply = await transact(txn_request([], self._keys.reads(free.position)))
-        found = StoredJob.of(free.position, reply.responses)
-        if found.claim.lease != lease.id:
+        stored = StoredJob.of(free.position, reply.responses)
+        if stored.claim.lease != lease.id:
             return None
-        claim = Claim(free.position, found.pair, counted, found.claim, found.outcome.after(free.attempts))
-        if not found.pair.version:  # somebody has just deleted it
-            await transact(self._keys.release(claim, None))
+        claim = Claim(
+            free.position, stored.pair, new_attempts, stored.claim, stored.outcome.after(free.attempts)
+        )
+        if not stored.pair.version:  # somebody has just deleted it
+            await transact(self._keys.release(claim, attempts=None))
             return None
         return claim
 
@@ -99,9 +103,9 @@ class JobClaims:
                         raise LeaseLost(errors.NOT_FOUND, f"the claim on job {job_id} has ended")
                     # The job is gone. If the lease is still alive, no other worker can have claimed the job,
                     # so one of our own attempts, whose reply was lost, has removed it.
-                    alive = await self._client.lease_time_to_live(lease.id)
-                    lease.confirm(alive.header)
-                    if alive.TTL > 0 and not lease.lost:
+                    lease_reply = await self._client.lease_time_to_live(lease.id)
+                    lease.confirm(lease_reply.header)
+                    if lease_reply.TTL > 0 and not lease.lost:
                         return
                     break
                 except Compacted:
@@ -130,7 +134,7 @@ class JobClaims:
         is_small = len(claim.job.value) + len(claim.attempts.name) <= JOB_MOVED_BYTES_MAX
         move = self._keys.move(claim, due_ms) if due_ms and (is_small or due_ms == FAILED_DUE_MS) else None
 
-        async def has_moved() -> bool:
+        async def try_move() -> bool:
             try:
                 return move is not None and (await self._client.execute_txn(move)).succeeded
             except InvalidRequest as error:
@@ -140,10 +144,10 @@ class JobClaims:
 
         async def attempt() -> None:
             try:
-                if not await has_moved():
+                if not await try_move():
                     await self._client.execute_txn(in_place)
             except NoSpace:  # deletions are still allowed, so only the delay is lost
-                await self._client.execute_txn(self._keys.release(claim, None))
+                await self._client.execute_txn(self._keys.release(claim, attempts=None))
 
         try:
             with suppress(trio.ClosedResourceError), lease.guard():

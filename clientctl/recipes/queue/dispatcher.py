@@ -68,7 +68,7 @@ def now_ms(cluster_id: int) -> int:
 class _Waiter:
     arrived_at: float
     timeout_s: float
-    loads: int
+    load_count: int
     """How often the dispatcher had begun to load the queue when this worker arrived."""
     result: Future[tuple[Claim, Lease] | Exception] = field(default_factory=Future)
 
@@ -87,20 +87,20 @@ class JobDispatcher:
         self._ttl = ttl
         self._limits = limits
         self._nursery = nursery
-        self._waiters: dict[_Waiter, None] = {}
+        self._waiters: dict[_Waiter, None] = {}  # an ordered set, oldest first
         self._held_positions: set[bytes] = set()
         self._index = JobIndex(keys, self._held_positions)
         self._isolation = Isolation()
-        self._claims_in_flight = self._loads = 0
+        self._claims_in_flight = self._load_count = 0
         self._is_running = False
-        self._used_at = -math.inf
-        self._sleeping = trio.CancelScope()
+        self._last_used_at = -math.inf
+        self._sleep_scope = trio.CancelScope()
         self._transient_error: KeyValueError | None = None
         """Why the last call has failed, until another succeeds."""
         self._spread = 0.0
         """How many extra jobs this client chooses from, beyond the number that it needs. Conflicts increase
         it."""
-        self._turn_at: float | None = None
+        self._next_claim_at: float | None = None
         """When this client tries its next claim, if it is pausing to avoid conflicts."""
 
     # For workers.
@@ -108,10 +108,10 @@ class JobDispatcher:
     async def wait(self, timeout_s: float) -> tuple[Claim, Lease]:
         """Return a claim, which the caller must `release` or report as `on_finished`. Raises `WaitTimeout`,
         or the error with which the dispatcher has failed all waiting workers."""
-        waiter = _Waiter(trio.current_time(), timeout_s, self._loads)
+        waiter = _Waiter(trio.current_time(), timeout_s, self._load_count)
         await trio.lowlevel.checkpoint_if_cancelled()
         self._waiters[waiter] = None
-        self._sleeping.cancel()
+        self._sleep_scope.cancel()
         if not self._is_running:
             self._is_running = True
             self._nursery.start_soon(self._run)
@@ -124,25 +124,25 @@ class JobDispatcher:
             raise
         finally:
             self._waiters.pop(waiter, None)
-            self._used_at = trio.current_time()
+            self._last_used_at = trio.current_time()
         if isinstance(waiter.result.value, tuple):
             return waiter.result.value
-        raise waiter.result.value or self._timeout_of(waiter)
+        raise waiter.result.value or self._timeout_error_for(waiter)
 
     def on_finished(self, position: bytes) -> None:
         self._held_positions.discard(position)
         self._isolation.on_ended(position)
-        self._used_at = trio.current_time()
-        if self._is_holding_back:
-            self._sleeping.cancel()
+        self._last_used_at = trio.current_time()
+        if self._is_isolating:
+            self._sleep_scope.cancel()
 
     async def release(self, claim: Claim, lease: Lease, delay_s: float) -> None:
         """Return a job to the queue, even if the caller is being cancelled. An infinite delay marks it as
         failed. If no server answers in time, return and continue in the background."""
         ended_ms = now_ms(self.cluster_id)
         due_ms = FAILED_DUE_MS if math.isinf(delay_s) else ended_ms + math.ceil(delay_s * 1000)
-        ended = claim._replace(outcome=claim.outcome._replace(ended_ms=ended_ms))
-        is_released = self._start_release(ended, lease, due_ms)
+        ended_claim = claim._replace(outcome=claim.outcome._replace(ended_ms=ended_ms))
+        is_released = self._start_release(ended_claim, lease, due_ms)
         with trio.move_on_after(self._limits.release_timeout_s, shield=True):
             await is_released.wait()
 
@@ -152,12 +152,12 @@ class JobDispatcher:
         try:
             with suppress(trio.ClosedResourceError):
                 while self._waiters:
-                    await self._handling_errors(self._serve_under_one_lease)
+                    await self._run_and_handle_errors(self._serve_under_one_lease)
         finally:
             self._is_running = False
             self._fail_all(trio.ClosedResourceError(CLOSED))
 
-    async def _handling_errors(self, serve: Callable[[], Awaitable[None]]) -> None:
+    async def _run_and_handle_errors(self, serve: Callable[[], Awaitable[None]]) -> None:
         """Run `serve`. If it fails, tell the workers, unless it only has to start over."""
         started_at = trio.current_time()
         try:
@@ -179,21 +179,22 @@ class JobDispatcher:
             # Only the loss of the lease may end this block while this client holds jobs.
             while self._is_in_use:
                 if self._waiters:
-                    await self._handling_errors(partial(self._follow, lease))
+                    await self._run_and_handle_errors(partial(self._follow, lease))
                 else:
-                    with trio.move_on_after(JOBS_LINGER_S) as self._sleeping:
+                    with trio.move_on_after(JOBS_LINGER_S) as self._sleep_scope:
                         await trio.sleep_forever()
 
     @property
     def _is_in_use(self) -> bool:
         return (
-            bool(self._waiters or self._held_positions) or trio.current_time() < self._used_at + JOBS_LINGER_S
+            bool(self._waiters or self._held_positions)
+            or trio.current_time() < self._last_used_at + JOBS_LINGER_S
         )
 
     async def _follow(self, lease: Lease) -> None:
         """Load the queue, and serve the workers. Return if no worker is left, or if a worker needs the queue
         to be loaded again."""
-        self._loads += 1
+        self._load_count += 1
         await self._retry_transient(partial(self._load, lease))
         watch = self._client.watch_request(self._keys.changes(self._index.revision + 1))
         try:
@@ -201,9 +202,9 @@ class JobDispatcher:
                 index = self._index
                 for position, attempts in index.update(now_ms(self.cluster_id)):
                     self._nursery.start_soon(self.claims.clean_up, position, attempts)
-                needed = len(self._waiters) + int(self._spread)
-                index.trim(needed)
-                if read := index.next_read(needed):
+                needed_jobs = len(self._waiters) + int(self._spread)
+                index.trim(needed_jobs)
+                if read := index.next_read(needed_jobs):
                     await self._retry_transient(
                         partial(reads.read_page, self._client, self._keys, index, *read)
                     )
@@ -222,17 +223,17 @@ class JobDispatcher:
         started_at = trio.current_time()
         timers = [waiter.arrived_at + waiter.timeout_s for waiter in self._waiters]
         timers = [
-            at for at in (*timers, self._turn_at or 0, self._isolation.blocked_until) if at > checked_at
+            at for at in (*timers, self._next_claim_at or 0, self._isolation.blocked_until) if at > checked_at
         ]
         if (due_ms := self._index.next_due_ms) is not None:
             timers.append(started_at + (due_ms - now_ms(self.cluster_id)) / 1000)
         wake_at = min([*timers, started_at + JOBS_LINGER_S])
-        with skipped_time.until_a_skip(), trio.move_on_at(wake_at) as self._sleeping:
+        with skipped_time.until_a_skip(), trio.move_on_at(wake_at) as self._sleep_scope:
             self._note_changes(await watch.receive_all())
         # Workers may keep cancelling the wait, and the index must not fall behind meanwhile.
         with suppress(WaitTimeout):
             self._note_changes(await watch.receive_all(timeout=0))
-        self._sleeping = trio.CancelScope()
+        self._sleep_scope = trio.CancelScope()
 
     def _note_changes(self, responses: list[WatchResponse]) -> None:
         for response in responses:
@@ -248,30 +249,33 @@ class JobDispatcher:
 
     def _start_claims(self, lease: Lease) -> None:
         index, free_count = self._index, self._index.free_count
-        wanted = min(len(self._waiters) - self._claims_in_flight, free_count)
-        if wanted <= 0:
-            self._turn_at = None
+        wanted_jobs = min(len(self._waiters) - self._claims_in_flight, free_count)
+        if wanted_jobs <= 0:
+            self._next_claim_at = None
             return
         if self._spread > free_count:
             # There are too few jobs for each client to choose a different one. So pause, for longer after
             # more conflicts. The other clients then usually see the first client's claim before they try.
             pause_s = random.uniform(0, JOBS_PAUSE_MAX_S * self._spread / config.JOBS_SPREAD_MAX)
-            self._turn_at = self._turn_at or trio.current_time() + pause_s
-            if trio.current_time() < self._turn_at:
+            self._next_claim_at = self._next_claim_at or trio.current_time() + pause_s
+            if trio.current_time() < self._next_claim_at:
                 return
-        self._turn_at = None
-        chosen = [index.describe(position) for position in index.choose(wanted, int(self._spread), lease.id)]
+        self._next_claim_at = None
+        chosen = [
+            index.describe(position) for position in index.choose(wanted_jobs, int(self._spread), lease.id)
+        ]
         for job in self._isolation.admit(chosen, trio.current_time()):
             index.take(job)
             self._claims_in_flight += 1
             self._nursery.start_soon(self._claim, job, lease)
 
     @property
-    def _is_holding_back(self) -> bool:
+    def _is_isolating(self) -> bool:
         return trio.current_time() < self._isolation.blocked_until
 
     async def _claim(self, job: FreeJob, lease: Lease) -> None:
-        claim, is_conflict = None, False
+        claim = None
+        is_conflict = False
         try:
             with lease.guard():
                 claim = await self.claims.claim(job, lease)
@@ -284,7 +288,7 @@ class JobDispatcher:
             else:
                 self._fail_all(error)
         self._claims_in_flight -= 1
-        self._sleeping.cancel()
+        self._sleep_scope.cancel()
         if claim is not None:
             self._hand_out(claim, lease)
         else:
@@ -308,7 +312,7 @@ class JobDispatcher:
         if self._waiters:
             self._answer(next(iter(self._waiters)), (claim, lease))
         else:
-            self._start_release(claim, lease, None)
+            self._start_release(claim, lease, due_ms=None)
 
     def _start_release(self, claim: Claim, lease: Lease, due_ms: int | None) -> trio.Event:
         async def release() -> None:
@@ -317,7 +321,7 @@ class JobDispatcher:
             finally:
                 self.on_finished(claim.position)
                 self._index.reconsider(claim.position)
-                self._sleeping.cancel()
+                self._sleep_scope.cancel()
                 is_released.set()
 
         is_released = trio.Event()
@@ -333,16 +337,18 @@ class JobDispatcher:
         """End the waits that have timed out without a job. Return False if the queue must be loaded again
         first: a short wait must find a job that was put before the wait began, and the watch may not show
         that job yet."""
-        index, now = self._index, trio.current_time()
-        if index.free_count and not self._is_holding_back:
+        index = self._index
+        current_time = trio.current_time()
+        if index.free_count and not self._is_isolating:
             return True
+        # The oldest waiters will get the claims that are in flight.
         for waiter in list(self._waiters)[self._claims_in_flight :]:
             if index.foreign_keys and not index.free_count:
                 self._answer(waiter, self._keys.refusal_of(min(index.foreign_keys)))
-            elif now >= waiter.arrived_at + waiter.timeout_s:
-                if waiter.loads == self._loads and waiter.timeout_s < JOBS_WATCH_LAG_S:
+            elif current_time >= waiter.arrived_at + waiter.timeout_s:
+                if waiter.load_count == self._load_count and waiter.timeout_s < JOBS_WATCH_LAG_S:
                     return False
-                self._answer(waiter, self._timeout_of(waiter))
+                self._answer(waiter, self._timeout_error_for(waiter))
         return True
 
     async def _retry_transient[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value:
@@ -358,9 +364,9 @@ class JobDispatcher:
         retried_at = trio.current_time() + self._limits.renewal_pause_min_s
         for waiter in list(self._waiters):
             if waiter.arrived_at + waiter.timeout_s <= retried_at:
-                self._answer(waiter, self._timeout_of(waiter))
+                self._answer(waiter, self._timeout_error_for(waiter))
 
-    def _timeout_of(self, waiter: _Waiter) -> NotDone:
+    def _timeout_error_for(self, waiter: _Waiter) -> NotDone:
         if self._transient_error is not None:
             return timeout_error(self._transient_error)
         return WaitTimeout.of(f"a job in {quoted(self._keys.name)}", waiter.timeout_s)
@@ -383,7 +389,8 @@ class JobDispatchers:
         self._by_queue: WeakValueDictionary[tuple[bytes, int], JobDispatcher] = WeakValueDictionary()
 
     def of(self, keys: JobKeys, ttl: int, limits: LeaseLimits) -> JobDispatcher:
-        nursery, dispatcher = self._nursery(), self._by_queue.get((keys.name, ttl))
+        nursery = self._nursery()
+        dispatcher = self._by_queue.get((keys.name, ttl))
         if dispatcher is None:
             dispatcher = JobDispatcher(self._client, keys, ttl, limits, nursery)
             self._by_queue[keys.name, ttl] = dispatcher

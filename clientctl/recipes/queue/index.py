@@ -56,7 +56,7 @@ class JobIndex:
         self._keys = keys
         self._held_positions = held_positions
         self._now_ms = 0
-        self._jobs: dict[bytes, int] = {}
+        self._job_revisions: dict[bytes, int] = {}
         self._claims: dict[bytes, KeyValue] = {}
         self._recent_leases: deque[int] = deque(maxlen=JOBS_SPREAD_MAX)
         """The lease of each of the latest claims."""
@@ -66,53 +66,55 @@ class JobIndex:
         that is waiting for a retry, or a job whose producer delayed it in place. These jobs are in no lane's
         `unclaimed`."""
         self._postponed_until: dict[bytes, int] = {}
-        self._changed: set[bytes] = set()
+        self._changed_positions: set[bytes] = set()
 
     # Input.
 
-    def add_all(self, found: Iterable[KeyValue]) -> None:
+    def add_all(self, pairs: Iterable[KeyValue]) -> None:
         """Add keys that were read from the cluster."""
-        for pair in found:
-            self._note(pair)
+        for pair in pairs:
+            self._record_key(pair)
 
     def follow(self, events: Sequence[Event]) -> None:
         for event in events:
-            self._note(event.kv)
+            self._record_key(event.kv)
         if events:
             self.revision = events[-1].kv.mod_revision
 
     def reconsider(self, position: bytes) -> None:
         """Have `update` decide again whether a job is free."""
-        self._changed.add(position)
+        self._changed_positions.add(position)
 
     def update(self, now_ms: int) -> list[tuple[bytes, Attempts]]:
         """Decide which jobs are free. Return the changed records whose jobs do not exist, so that the caller
         can delete them."""
         orphans, self._now_ms = [], now_ms
-        changed, self._changed = self._changed, set()
+        changed, self._changed_positions = self._changed_positions, set()
         for position in changed:
-            self._unlist(position)
-            if position not in self._jobs:
+            self._remove_from_free(position)
+            if position not in self._job_revisions:
                 if position in self._records:
                     orphans.append((position, self._attempts_of(position)))
             elif position not in self._held_positions and not self._is_claimed(position):
-                self._list(position)
+                self._add_to_free(position)
         return orphans
 
     def trim(self, needed: int) -> None:
         """Forget the newer jobs of a lane whose producers are far ahead. They are read again when needed."""
-        kept = needed + JOBS_KNOWN_MAX // 2
+        kept_count = needed + JOBS_KNOWN_MAX // 2
         for lane in (self.ready, self.delayed):
             if len(lane.unclaimed) > needed + JOBS_KNOWN_MAX:
-                lane.frontier, lane.page_end = lane.unclaimed[kept + 1], None
-                for position in [at for at in self._jobs if not self._is_known(at)]:
-                    self._unlist(position)
-                    del self._jobs[position]
+                lane.frontier, lane.page_end = lane.unclaimed[kept_count + 1], None
+                for position in [known for known in self._job_revisions if not self._is_known(known)]:
+                    self._remove_from_free(position)
+                    del self._job_revisions[position]
                     self._records.pop(position, None)
 
     def next_read(self, needed: int) -> tuple[Lane, bytes] | None:
         """Return a lane of which too little is known to choose `needed` jobs, and how far to read it."""
-        ready, delayed, lookahead_ms = self.ready, self.delayed, JOBS_LOOKAHEAD_S * 1000
+        ready = self.ready
+        delayed = self.delayed
+        lookahead_ms = JOBS_LOOKAHEAD_S * 1000
         if len(ready.unclaimed) <= needed and ready.frontier < ready.end:
             return ready, ready.page_end or ready.end
         if len(delayed.unclaimed) <= needed and delayed.frontier < first_due_at(self._now_ms + lookahead_ms):
@@ -128,20 +130,20 @@ class JobIndex:
 
     @property
     def next_due_ms(self) -> int | None:
-        delayed, postponed = self._due_counts()
-        times = [ready_at_ms(position) for position in self.delayed.unclaimed[delayed : delayed + 1]]
-        times += [due_ms for due_ms, _ in self._postponed[postponed : postponed + 1]]
+        delayed_due, postponed_due = self._due_counts()
+        times = [ready_at_ms(position) for position in self.delayed.unclaimed[delayed_due : delayed_due + 1]]
+        times += [due_ms for due_ms, _ in self._postponed[postponed_due : postponed_due + 1]]
         return min(times, default=None)
 
     def oldest(self, count: int) -> list[bytes]:
         """Return the positions of up to `count` free jobs, in the order in which they became ready."""
-        delayed, postponed = self._due_counts()
-        if not (delayed or postponed):
+        delayed_due, postponed_due = self._due_counts()
+        if not (delayed_due or postponed_due):
             return list(self.ready.unclaimed[:count])
         merged = heapq.merge(
             ((self._put_at_ms(position), position) for position in self.ready.unclaimed),
-            ((ready_at_ms(position), position) for position in islice(self.delayed.unclaimed, delayed)),
-            islice(self._postponed, postponed),
+            ((ready_at_ms(position), position) for position in islice(self.delayed.unclaimed, delayed_due)),
+            islice(self._postponed, postponed_due),
         )
         return [position for _, position in islice(merged, count)]
 
@@ -152,25 +154,30 @@ class JobIndex:
         share of the positions without asking the others. If that share is too small, the remaining jobs are
         picked at random.
         """
-        chosen = self.oldest(count + spread)
-        if len(chosen) > count:
-            oldest, leases = chosen, sorted({lease, *self._recent_leases})
-            shares, own = len(leases), leases.index(lease)
-            chosen = list(
-                islice((position for position in oldest if int(position[-4:], 16) % shares == own), count)
-            )
-            if len(chosen) < count:
-                chosen += random.sample(sorted(set(oldest).difference(chosen)), count - len(chosen))
+        candidates = self.oldest(count + spread)
+        if len(candidates) <= count:
+            return candidates
+        leases = sorted({lease, *self._recent_leases})
+        own_share = leases.index(lease)
+        in_own_share = (
+            position for position in candidates if int(position[-4:], 16) % len(leases) == own_share
+        )
+        chosen = list(islice(in_own_share, count))
+        if len(chosen) < count:
+            chosen += random.sample(sorted(set(candidates).difference(chosen)), count - len(chosen))
         return chosen
 
     def take(self, job: FreeJob) -> None:
         """Mark a free job as held by this client."""
-        self._unlist(job.position)
+        self._remove_from_free(job.position)
         self._held_positions.add(job.position)
 
     def describe(self, position: bytes) -> FreeJob:
-        claim, attempts = self._claims.get(position), self._attempts_of(position)
-        return FreeJob(position, self._jobs.get(position, 0), claim.mod_revision if claim else 0, attempts)
+        claim = self._claims.get(position)
+        attempts = self._attempts_of(position)
+        return FreeJob(
+            position, self._job_revisions.get(position, 0), claim.mod_revision if claim else 0, attempts
+        )
 
     def _due_counts(self) -> tuple[int, int]:
         """Return how many of the delayed jobs and of the postponed ones are due."""
@@ -184,15 +191,16 @@ class JobIndex:
         put_at_ms = ready_at_ms(position)
         return put_at_ms if put_at_ms <= self._now_ms else 0
 
-    def _list(self, position: bytes) -> None:
-        lane, due_ms = self._lane_of(position), self._attempts_of(position).due_ms
+    def _add_to_free(self, position: bytes) -> None:
+        lane = self._lane_of(position)
+        due_ms = self._attempts_of(position).due_ms
         if due_ms > (ready_at_ms(position) if lane is self.delayed else 0):
             self._postponed.add((due_ms, position))
             self._postponed_until[position] = due_ms
         else:
             lane.unclaimed.add(position)
 
-    def _unlist(self, position: bytes) -> None:
+    def _remove_from_free(self, position: bytes) -> None:
         if (due_ms := self._postponed_until.pop(position, None)) is not None:
             self._postponed.remove((due_ms, position))
         else:
@@ -213,17 +221,20 @@ class JobIndex:
     def _is_known(self, position: bytes) -> bool:
         return position < self._lane_of(position).frontier
 
-    def _note(self, pair: KeyValue) -> None:
+    def _record_key(self, pair: KeyValue) -> None:
         """Record a key, or its deletion, which has version 0."""
         key = pair.key
         if (parts := self._keys.pattern.fullmatch(key)) is None:
             if key.startswith(self._keys.jobs):
-                (self.foreign_keys.add if pair.version else self.foreign_keys.discard)(key)
+                if pair.version:
+                    self.foreign_keys.add(key)
+                else:
+                    self.foreign_keys.discard(key)
             return
         kind, position = parts.groups()
         if pair.version and kind != b"claims" and not self._is_known(position):
             return
-        self._changed.add(position)
+        self._changed_positions.add(position)
         if kind != b"jobs":
             pairs = self._claims if kind == b"claims" else self._records
             if not pair.version:
@@ -233,6 +244,6 @@ class JobIndex:
             if pair.lease:
                 self._recent_leases.append(pair.lease)
         elif pair.version:
-            self._jobs[position] = pair.mod_revision
+            self._job_revisions[position] = pair.mod_revision
         else:
-            self._jobs.pop(position, None)
+            self._job_revisions.pop(position, None)

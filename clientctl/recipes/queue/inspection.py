@@ -67,7 +67,9 @@ class JobInfo:
 
 
 def _state_at(due_ms: int, present_ms: int) -> JobState:
-    return "failed" if due_ms >= FAILED_DUE_MS else "delayed" if due_ms > present_ms else "ready"
+    if due_ms >= FAILED_DUE_MS:
+        return "failed"
+    return "delayed" if due_ms > present_ms else "ready"
 
 
 def _state_by_position(position: bytes, present_ms: int) -> JobState:
@@ -76,10 +78,10 @@ def _state_by_position(position: bytes, present_ms: int) -> JobState:
 
 def _range_of(state: JobState | None, present_ms: int) -> tuple[bytes, bytes]:
     """Return the range of positions of the jobs in a state, ignoring claims and the due times in records."""
-    later = first_due_at(present_ms + 1)
+    first_delayed = first_due_at(present_ms + 1)
     ranges = {
-        "ready": (b"", later),
-        "delayed": (later, _FAILED_START),
+        "ready": (b"", first_delayed),
+        "delayed": (first_delayed, _FAILED_START),
         "failed": (_FAILED_START, DELAYED_END),
     }
     return ranges.get(state or "", (b"", DELAYED_END))
@@ -88,13 +90,22 @@ def _range_of(state: JobState | None, present_ms: int) -> tuple[bytes, bytes]:
 def _info_of(job: StoredJob, present_ms: int) -> JobInfo:
     holder = holder_in(job.claim.value) if job.is_claimed else None
     state = "running" if job.is_claimed else _state_at(job.due_ms, present_ms)
-    time_ms = job.outcome.ended_ms if state == "failed" else job.due_ms or positions.ready_at_ms(job.position)
-    is_known = 0 < time_ms < FAILED_DUE_MS and not job.is_claimed
+    if state == "failed":
+        time_ms = job.outcome.ended_ms
+    elif job.due_ms:
+        time_ms = job.due_ms
+    else:
+        time_ms = positions.ready_at_ms(job.position)
+    time: datetime | None = None
+    if holder:
+        time = holder.since
+    elif 0 < time_ms < FAILED_DUE_MS and not job.is_claimed:
+        time = datetime.fromtimestamp(time_ms / 1000, UTC)
     return JobInfo(
         id=(job.attempts.name or job.position).decode(errors="backslashreplace"),
         state=state,
         attempts=job.attempts.begun + job.pair.version - 1,
-        time=holder.since if holder else datetime.fromtimestamp(time_ms / 1000, UTC) if is_known else None,
+        time=time,
         holder=str(holder or ""),
         error=job.outcome.error if job.is_claimed else job.outcome.after(job.attempts).error,
         value=job.pair.value,
@@ -113,22 +124,25 @@ class Inspection:
     # Reading.
 
     async def status(self) -> QueueStatus:
-        revision, present_ms = await self._present()
+        revision, present_ms = await self._revision_and_time()
         counts: Counter[JobState] = Counter()
         for state in ("ready", "delayed", "failed"):
             start, end = (self._keys.jobs + position for position in _range_of(state, present_ms))
             request = range_request(start, end, count_only=True, revision=revision)
             counts[state] = (await self._client.execute_range(request, timeout=self._timeout_s)).count
-        due_times = {at: due_ms async for at, due_ms in self._waiting_in_place(b"", present_ms, revision)}
+        due_times = {
+            position: due_ms async for position, due_ms in self._waiting_in_place(b"", present_ms, revision)
+        }
         states = {position: _state_at(due_ms, present_ms) for position, due_ms in due_times.items()}
-        states |= {position: "running" async for position in self._claimed(b"", revision)}
+        states |= {position: "running" async for position in self._claimed_positions(b"", revision)}
+        # The ranges have counted these jobs by their positions, so move each to its real state.
         for position, state in states.items():
             counts[_state_by_position(position, present_ms)] -= 1
             counts[state] += 1
         ready_since = [due_times[position] for position, state in states.items() if state == "ready"]
-        for lane in ((b"", DELAYED_START), (DELAYED_START, first_due_at(present_ms + 1))):
-            async with aclosing(self._scan(self._keys.jobs, *lane, revision)) as found:
-                async for position, _ in found:
+        for bounds in ((b"", DELAYED_START), (DELAYED_START, first_due_at(present_ms + 1))):
+            async with aclosing(self._scan(self._keys.jobs, *bounds, revision)) as pairs:
+                async for position, _ in pairs:
                     if position not in states:
                         ready_since.append(positions.ready_at_ms(position))
                         break
@@ -138,32 +152,32 @@ class Inspection:
         return QueueStatus(ready, delayed, running, failed, age_s)
 
     async def jobs(self, state: JobState | None, limit: int, after: bytes) -> list[JobInfo]:
-        _, present_ms = await self._present()
-        listed: list[JobInfo] = []
+        _, present_ms = await self._revision_and_time()
+        jobs: list[JobInfo] = []
         start = after + b"\0" if after else b""
-        async with aclosing(self._candidates(state, start, present_ms)) as candidates:
-            while len(listed) < limit:
+        async with aclosing(self._candidate_positions(state, start, present_ms)) as candidates:
+            while len(jobs) < limit:
                 batch: list[bytes] = []
-                while len(batch) < limit - len(listed) and (position := await anext(candidates, None)):
+                while len(batch) < limit - len(jobs) and (position := await anext(candidates, None)):
                     batch.append(position)
                 if not batch:
                     break
-                found = (_info_of(job, present_ms) for job in await self._read(batch))
-                listed += (job for job in found if state in (None, job.state))
-        return listed
+                infos = (_info_of(job, present_ms) for job in await self._read_jobs(batch))
+                jobs += (job for job in infos if state in (None, job.state))
+        return jobs
 
-    async def _present(self) -> tuple[int, int]:
+    async def _revision_and_time(self) -> tuple[int, int]:
         """Return the cluster's revision, and the time by which its jobs are due."""
         request = range_request(self._keys.jobs, count_only=True)
         header = (await self._client.execute_range(request, timeout=self._timeout_s)).header
         return header.revision, now_ms(header.cluster_id)
 
-    async def _candidates(
+    async def _candidate_positions(
         self, state: JobState | None, start: bytes, present_ms: int
     ) -> AsyncGenerator[bytes]:
         """Yield the positions of all jobs in this state, and perhaps of others, in ascending order."""
         if state == "running":
-            async with aclosing(self._claimed(start)) as claimed:
+            async with aclosing(self._claimed_positions(start)) as claimed:
                 async for position in claimed:
                     yield position
             return
@@ -173,11 +187,11 @@ class Inspection:
                 async for position, due_ms in waiting:
                     if _state_at(due_ms, present_ms) == state:
                         yield position
-        async with aclosing(self._scan(self._keys.jobs, max(start, first), end)) as found:
-            async for position, _ in found:
+        async with aclosing(self._scan(self._keys.jobs, max(start, first), end)) as pairs:
+            async for position, _ in pairs:
                 yield position
 
-    async def _claimed(self, start: bytes, revision: int = 0) -> AsyncGenerator[bytes]:
+    async def _claimed_positions(self, start: bytes, revision: int = 0) -> AsyncGenerator[bytes]:
         async with aclosing(self._scan(self._keys.claims, start, DELAYED_END, revision)) as claims:
             async for position, claim in claims:
                 if claim.lease:
@@ -208,10 +222,10 @@ class Inspection:
                 if parts := self._keys.pattern.fullmatch(pair.key):
                     yield parts[2], pair
 
-    async def _read(self, wanted: Sequence[bytes]) -> list[StoredJob]:
+    async def _read_jobs(self, job_positions: Sequence[bytes]) -> list[StoredJob]:
         """Return the jobs at these positions, leaving out any that no longer exist."""
         jobs = []
-        for batch in batched(wanted, TXN_OPERATIONS // _KEYS_PER_JOB, strict=False):
+        for batch in batched(job_positions, TXN_OPERATIONS // _KEYS_PER_JOB, strict=False):
             request = txn_request([], [read for position in batch for read in self._keys.reads(position)])
             replies = (await self._client.execute_txn(request, timeout=self._timeout_s)).responses
             for position, job_replies in zip(
@@ -224,10 +238,10 @@ class Inspection:
 
     async def retry(self, job_id: bytes) -> bool:
         for _ in range(CHANGE_ATTEMPTS_MAX):
-            job = await self._find(job_id)
+            job = await self._find_job(job_id)
             if job is None or job.is_claimed or job.due_ms < FAILED_DUE_MS:
                 return False
-            position = positions.ready_position(*await self._present())
+            position = positions.ready_position(*await self._revision_and_time())
             try:
                 reply = await self._client.execute_txn(
                     self._keys.revive(job, position), timeout=self._timeout_s
@@ -238,32 +252,36 @@ class Inspection:
                 reply = await self._client.execute_txn(self._keys.revive(job, None), timeout=self._timeout_s)
             if reply.succeeded:
                 return True
-        raise _kept_changing(job_id)
+        raise _contention_error(job_id)
 
     async def remove(self, job_id: bytes) -> bool:
         for _ in range(CHANGE_ATTEMPTS_MAX):
-            if (job := await self._find(job_id)) is None:
+            if (job := await self._find_job(job_id)) is None:
                 return False
             request = self._keys.withdraw(job) if job.is_claimed else self._keys.remove(job)
-            if (
-                await self._client.execute_txn(request, timeout=self._timeout_s)
-            ).succeeded and not job.is_claimed:
+            reply = await self._client.execute_txn(request, timeout=self._timeout_s)
+            # A job that was only withdrawn from its worker is removed in the next round.
+            if reply.succeeded and not job.is_claimed:
                 return True
-        raise _kept_changing(job_id)
+        raise _contention_error(job_id)
 
-    async def _find(self, job_id: bytes) -> StoredJob | None:
+    async def _find_job(self, job_id: bytes) -> StoredJob | None:
         """Return the job with this id, which is either a name or, until its first retry, a position."""
-        request, last_revision = range_request(self._keys.names + job_id), -1
+        request = range_request(self._keys.names + job_id)
+        last_revision = -1
         for _ in range(CHANGE_ATTEMPTS_MAX):
-            named = (await self._client.execute_range(request, timeout=self._timeout_s)).kvs
-            position, revision = (named[0].value, named[0].mod_revision) if named else (job_id, 0)
+            name_pairs = (await self._client.execute_range(request, timeout=self._timeout_s)).kvs
+            position, revision = (
+                (name_pairs[0].value, name_pairs[0].mod_revision) if name_pairs else (job_id, 0)
+            )
             if revision == last_revision or not re.fullmatch(positions.PATTERN, position):
                 return None  # the name is unchanged, so the job is gone, and has not just moved
-            for job in await self._read([position]):
+            if jobs := await self._read_jobs([position]):
+                job = jobs[0]
                 return job if job_id == (job.attempts.name or position) else None
             last_revision = revision
-        raise _kept_changing(job_id)
+        raise _contention_error(job_id)
 
 
-def _kept_changing(job_id: bytes) -> NotDone:
+def _contention_error(job_id: bytes) -> NotDone:
     return NotDone(errors.ABORTED, f"workers keep changing the job {job_id.decode()!r}; try again")

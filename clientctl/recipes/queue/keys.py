@@ -33,7 +33,7 @@ from raftd.shared.pb.rpc_pb2 import Compare, RangeRequest, ResponseOp, TxnReques
 
 _RECORD: Final = re.compile(rb"(\d{1,19}) (\d{1,19}) (.*)", re.DOTALL)
 ERROR_CHARACTERS_MAX: Final = 500
-_DIED: Final = "the worker died, or lost its claim"
+_WORKER_DIED_TEXT: Final = "the worker died, or lost its claim"
 
 
 class Attempts(NamedTuple):
@@ -47,10 +47,10 @@ class Attempts(NamedTuple):
     revision: int = 0
 
     @classmethod
-    def of(cls, found: KeyValue) -> Attempts:
-        if fields := _RECORD.fullmatch(found.value):
-            return cls(int(fields[1]), int(fields[2]), fields[3], found.mod_revision)
-        return cls(revision=found.mod_revision)
+    def of(cls, pair: KeyValue) -> Attempts:
+        if fields := _RECORD.fullmatch(pair.value):
+            return cls(int(fields[1]), int(fields[2]), fields[3], pair.mod_revision)
+        return cls(revision=pair.mod_revision)
 
     def encoded(self) -> bytes:
         return b"%d %d %b" % (self.begun, self.due_ms, self.name)
@@ -70,8 +70,8 @@ class Outcome(NamedTuple):
     error: str = ""
 
     @classmethod
-    def of(cls, found: Sequence[KeyValue]) -> Outcome:
-        if found and (fields := _RECORD.fullmatch(found[0].value)):
+    def of(cls, pairs: Sequence[KeyValue]) -> Outcome:
+        if pairs and (fields := _RECORD.fullmatch(pairs[0].value)):
             return cls(int(fields[1]), int(fields[2]), fields[3].decode(errors="replace"))
         return cls()
 
@@ -84,7 +84,7 @@ class Outcome(NamedTuple):
         cannot store an error, so only the record shows that."""
         if attempts.due_ms and not self.ended_ms:  # returned by a 0.5.0 worker, which stores no outcome
             return self._replace(postponed=attempts.begun)
-        return self._replace(error=_DIED) if attempts.begun and not attempts.due_ms else self
+        return self._replace(error=_WORKER_DIED_TEXT) if attempts.begun and not attempts.due_ms else self
 
 
 class StoredJob(NamedTuple):
@@ -99,8 +99,8 @@ class StoredJob(NamedTuple):
     @classmethod
     def of(cls, position: bytes, replies: Sequence[ResponseOp]) -> StoredJob:
         """Build the job from the replies to `JobKeys.reads`."""
-        *pairs, outcome = (reply.response_range.kvs for reply in replies)
-        job, claim, record = (found[0] if found else KeyValue() for found in pairs)
+        *ranges, outcome = (reply.response_range.kvs for reply in replies)
+        job, claim, record = (pairs[0] if pairs else KeyValue() for pairs in ranges)
         return cls(position, job, claim, Attempts.of(record), Outcome.of(outcome))
 
     @property
@@ -148,9 +148,11 @@ class JobKeys:
 
     def __init__(self, name: bytes) -> None:
         self.name = name
-        self.added, self.attempts, self.claims, self.jobs, self.names = (
-            name + part for part in (b"/added/", b"/attempts/", b"/claims/", b"/jobs/", b"/names/")
-        )
+        self.added = name + b"/added/"
+        self.attempts = name + b"/attempts/"
+        self.claims = name + b"/claims/"
+        self.jobs = name + b"/jobs/"
+        self.names = name + b"/names/"
         self.outcomes = name + b"/outcomes/"
         self.pattern = re.compile(rb"%b/(attempts|claims|jobs)/(%b)" % (re.escape(name), positions.PATTERN))
         """Splits a key of a job into its kind and its position."""
@@ -174,11 +176,9 @@ class JobKeys:
         """Return a transaction that adds a job. If the job has a name, the key of that name must be unchanged
         since `name_revision`. With a `marker_lease`, the transaction also writes the name's deduplication
         marker, or fails and reads the marker if one exists."""
-        conditions, writes, reads = (
-            [self._is_vacant(position)],
-            [put_request(self.jobs + position, value)],
-            [],
-        )
+        conditions = [self._vacancy_condition(position)]
+        writes = [put_request(self.jobs + position, value)]
+        reads = []
         if attempts != Attempts():
             writes.append(put_request(self.attempts + position, attempts.encoded()))
         if attempts.name:
@@ -192,7 +192,7 @@ class JobKeys:
             reads.append(range_request(marker))
         return txn_request(conditions, writes, reads)
 
-    def _is_vacant(self, position: bytes) -> Compare:
+    def _vacancy_condition(self, position: bytes) -> Compare:
         return compare(self.jobs + position, "create", "=", 0)
 
     # Workers.
@@ -218,10 +218,10 @@ class JobKeys:
 
     def reads(self, position: bytes) -> list[RangeRequest]:
         """Return the reads for `StoredJob.of`."""
-        return [range_request(prefix + position) for prefix in self._by_position]
+        return [range_request(prefix + position) for prefix in self._position_prefixes]
 
     @property
-    def _by_position(self) -> tuple[bytes, ...]:
+    def _position_prefixes(self) -> tuple[bytes, ...]:
         return self.jobs, self.claims, self.attempts, self.outcomes
 
     def release(self, claim: Claim, attempts: Attempts | None) -> TxnRequest:
@@ -242,20 +242,21 @@ class JobKeys:
 
     def move(self, claim: Claim, due_ms: int) -> TxnRequest:
         """Return a transaction that frees a job, and moves it to a position for `due_ms`, with its id."""
-        job, name = claim.job, claim.attempts.name or claim.position
+        job = claim.job
+        name = claim.attempts.name or claim.position
         position = positions.delayed_position(claim.pair.mod_revision, due_ms)
         attempts = Attempts(claim.attempts.begun + job.version - 1, due_ms, name)
         return txn_request(
-            [claim.held, compare(job.key, "mod", "=", job.mod_revision), self._is_vacant(position)],
+            [claim.held, compare(job.key, "mod", "=", job.mod_revision), self._vacancy_condition(position)],
             [
-                *self._moving(claim.position, position, job.value, attempts),
+                *self._move_operations(claim.position, position, job.value, attempts),
                 put_request(self.outcomes + position, claim.outcome.encoded()),
             ],
         )
 
-    def _moving(self, old: bytes, new: bytes, value: bytes, attempts: Attempts) -> list[Operation]:
+    def _move_operations(self, old: bytes, new: bytes, value: bytes, attempts: Attempts) -> list[Operation]:
         return [
-            *(delete_request(prefix + old) for prefix in self._by_position),
+            *(delete_request(prefix + old) for prefix in self._position_prefixes),
             put_request(self.jobs + new, value),
             put_request(self.attempts + new, attempts.encoded()),
             put_request(self.names + attempts.name, new),
@@ -265,8 +266,10 @@ class JobKeys:
         """Return a transaction that removes a job and runs `operations` if the claim is held, and otherwise
         reads the job's record, which exists as long as the job."""
         keys = [prefix + claim.position for prefix in (self.attempts, self.claims, self.jobs)]
-        keys += [self.names + claim.attempts.name] if claim.attempts.name else []
-        keys += [self.outcomes + claim.position] if claim.attempts.begun > 1 else []
+        if claim.attempts.name:
+            keys.append(self.names + claim.attempts.name)
+        if claim.attempts.begun > 1:
+            keys.append(self.outcomes + claim.position)
         request = TxnRequest()
         request.compare.add(key=claim.pair.key, target=Compare.MOD, mod_revision=claim.pair.mod_revision)
         for key in keys:
@@ -284,11 +287,11 @@ class JobKeys:
         if attempts.name:
             name = self.names + attempts.name
             writes.append(txn_request([compare(name, "value", "=", position)], [delete_request(name)]))
-        return txn_request([self._is_vacant(position)], writes)
+        return txn_request([self._vacancy_condition(position)], writes)
 
     # Operators.
 
-    def _is_unchanged(self, job: StoredJob) -> list[Compare]:
+    def _unchanged_conditions(self, job: StoredJob) -> list[Compare]:
         revisions = job.pair.mod_revision, job.claim.mod_revision, job.attempts.revision
         prefixes = self.jobs, self.claims, self.attempts
         return [
@@ -298,14 +301,16 @@ class JobKeys:
 
     def revive(self, job: StoredJob, position: bytes | None) -> TxnRequest:
         """Return a transaction that makes a failed job ready at a new position, or else in its place."""
-        fresh = Attempts(name=job.attempts.name or job.position)
+        new_attempts = Attempts(name=job.attempts.name or job.position)
         if position is None:
-            record = put_request(self.attempts + job.position, fresh.encoded())
+            record = put_request(self.attempts + job.position, new_attempts.encoded())
             return txn_request(
-                self._is_unchanged(job), [record, delete_request(self.outcomes + job.position)]
+                self._unchanged_conditions(job), [record, delete_request(self.outcomes + job.position)]
             )
-        conditions = [*self._is_unchanged(job), self._is_vacant(position)]
-        return txn_request(conditions, self._moving(job.position, position, job.pair.value, fresh))
+        conditions = [*self._unchanged_conditions(job), self._vacancy_condition(position)]
+        return txn_request(
+            conditions, self._move_operations(job.position, position, job.pair.value, new_attempts)
+        )
 
     def withdraw(self, job: StoredJob) -> TxnRequest:
         """Return a transaction that takes a running job from its worker, and lets no other take it.
@@ -315,10 +320,10 @@ class JobKeys:
         """
         record = job.attempts._replace(due_ms=positions.FAILED_DUE_MS).encoded()
         writes = [put_request(self.claims + job.position), put_request(self.attempts + job.position, record)]
-        return txn_request(self._is_unchanged(job), writes)
+        return txn_request(self._unchanged_conditions(job), writes)
 
     def remove(self, job: StoredJob) -> TxnRequest:
         """Return a transaction that deletes all keys of a job that no worker holds."""
-        keys = [prefix + job.position for prefix in self._by_position]
+        keys = [prefix + job.position for prefix in self._position_prefixes]
         keys += [prefix + job.attempts.name for prefix in (self.names, self.added) if job.attempts.name]
-        return txn_request(self._is_unchanged(job), map(delete_request, keys))
+        return txn_request(self._unchanged_conditions(job), map(delete_request, keys))

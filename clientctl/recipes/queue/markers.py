@@ -44,7 +44,8 @@ class MarkerLeases:
         """Return a lease that lasts at least `seconds` from now."""
         deadline = math.inf if timeout_s is None else trio.current_time() + timeout_s
         while True:
-            now, lease = trio.current_time(), self._leases.get((queue, seconds))
+            now = trio.current_time()
+            lease = self._leases.get((queue, seconds))
             is_new = lease is None or now >= lease.usable_until or lease.uses >= _USES_MAX
             if lease is None or is_new:
                 self._leases = {key: other for key, other in self._leases.items() if now < other.usable_until}

@@ -29,7 +29,9 @@ async def load(client: RecipeClient, keys: JobKeys, index: JobIndex, lease: Leas
 
 async def read_page(client: RecipeClient, keys: JobKeys, index: JobIndex, lane: Lane, end: bytes) -> None:
     """Move a lane's frontier by one page, at most to `end`. The index must follow no events meanwhile."""
-    start, size, page_end = lane.frontier, min(lane.page_size, config.JOBS_PER_PAGE), None
+    start = lane.frontier
+    size = min(lane.page_size, config.JOBS_PER_PAGE)
+    page_end = None
     jobs = await client.execute_range(
         range_request(keys.jobs + start, keys.jobs + end, limit=size, keys_only=True, revision=index.revision)
     )

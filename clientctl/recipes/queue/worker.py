@@ -73,7 +73,8 @@ class _Run:
         if error is not None:
             self.error = error_text(error)
         if isinstance(error, Exception | SystemExit):
-            job, queue = self._job, quoted(self._queue_name)
+            job = self._job
+            queue = quoted(self._queue_name)
             log(
                 "job %r of %s failed in attempt %d",
                 job.id,
@@ -103,10 +104,10 @@ class Worker:
         self._start = start
         self._options = options
         self._pause = pause
-        self._has_taken = False
-        self._overdue: list[trio.Event] = []
-        what = f"the worker of {quoted(name)}"
-        self._refusals = Attempts(FailureLog(f"{what} cannot take jobs", f"{what} takes jobs again"))
+        self._has_taken_job = False
+        self._overdue_handlers: list[trio.Event] = []
+        subject = f"the worker of {quoted(name)}"
+        self._refusals = Attempts(FailureLog(f"{subject} cannot take jobs", f"{subject} takes jobs again"))
 
     async def run(self) -> None:
         """Work until stopped. Raises the client's errors if the very first job cannot be taken."""
@@ -132,7 +133,7 @@ class Worker:
         run: _Run | None = None
         try:
             async with self._claim() as job:
-                self._has_taken = True
+                self._has_taken_job = True
                 self._refusals.succeeded()
                 run = _Run(self._start, job, self._name, trio.current_time() + self._options.job_timeout_s)
                 await self._await_handler(job, run)
@@ -141,7 +142,7 @@ class Worker:
         except KeyValueError as error:
             if run is not None:
                 log("job %r of %s was not completed: %s", job.id, quoted(self._name), error)
-            elif self._has_taken:
+            elif self._has_taken_job:
                 self._refusals.failed(error.text, is_lasting=True)
                 await self._pause(TAKE_AGAIN_S)
             else:  # most likely a wrong endpoint or a missing permission
@@ -168,12 +169,14 @@ class Worker:
         """Wait for a handler that has lost its job. It counts towards `concurrency` until its timeout."""
         with trio.move_on_at(run.deadline):
             await run.has_ended.wait()
-        self._overdue.append(run.has_ended)
+        self._overdue_handlers.append(run.has_ended)
         while True:
-            self._overdue = [has_ended for has_ended in self._overdue if not has_ended.is_set()]
-            if len(self._overdue) <= OVERDUE_HANDLERS_MAX:
+            self._overdue_handlers = [
+                has_ended for has_ended in self._overdue_handlers if not has_ended.is_set()
+            ]
+            if len(self._overdue_handlers) <= OVERDUE_HANDLERS_MAX:
                 return
-            self._refusals.failed(f"{len(self._overdue)} handlers are hanging", is_lasting=True)
+            self._refusals.failed(f"{len(self._overdue_handlers)} handlers are hanging", is_lasting=True)
             await self._pause(TAKE_AGAIN_S)
 
 

@@ -122,15 +122,16 @@ class Timeline:
         ]
         if not bases:
             raise BackupError(f"the backup has no snapshot at or before revision {revision}; see backup list")
-        reached, segments = bases[-1].revision, []
+        reached_revision = bases[-1].revision
+        segments = []
         for segment in sorted(self.segments, key=lambda segment: (segment.after, -segment.revision)):
-            if reached < revision and segment.after <= reached < segment.revision:
+            if reached_revision < revision and segment.after <= reached_revision < segment.revision:
                 segments.append(segment)
-                reached = segment.revision
-        if reached < revision:
+                reached_revision = segment.revision
+        if reached_revision < revision:
             raise BackupError(
-                f"the backup is missing revision {reached + 1}, so it cannot restore {revision}; --rev "
-                f"{reached} restores everything before that"
+                f"the backup is missing revision {reached_revision + 1}, so it cannot restore {revision}; "
+                f"--rev {reached_revision} restores everything before that"
             )
         return bases[-1], segments
 

@@ -33,7 +33,8 @@ async def current_header(client: Client) -> ResponseHeader:
 async def read_cluster(client: Client) -> tuple[ResponseHeader, Lineage | None]:
     """Return `current_header` and the cluster's lineage. The lineage is None if the servers do not report
     one, like etcd."""
-    header, lineage = await current_header(client), await client.history()
+    header = await current_header(client)
+    lineage = await client.history()
     if lineage and lineage.id != header.cluster_id:
         raise Diverged("the endpoints belong to different clusters: give the endpoints of only one cluster")
     return header, lineage
@@ -62,12 +63,12 @@ async def check_last_change(client: Client, revision: int, last_row: Row | None)
     """
     pair = KeyValue.FromString(last_row[1] if last_row else b"")
     with _translated_refusals(revision):
-        found = list((await client.get(pair.key or b"\0", revision=revision)).kvs)
+        pairs = list((await client.get(pair.key or b"\0", revision=revision)).kvs)
     if not last_row or not pair.key:
         return
-    matches_backup = found == [pair]
+    matches_backup = pairs == [pair]
     if is_tombstone(last_row[0]):
-        matches_backup = not found
+        matches_backup = not pairs
         with suppress(Overtaken), _translated_refusals(revision):
             before = await client.get(pair.key, revision=revision_of(last_row[0]) - 1, count_only=True)
             matches_backup = matches_backup and before.count == 1
@@ -138,22 +139,24 @@ def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, re
         if oldest is None:
             return False
         spans = (span for span in timeline.spans() if span.last.revision >= oldest)
-        shared = next((max(span.first.revision, oldest) for span in spans), None)
-        if shared is None or shared > revision:
+        shared_revision = next((max(span.first.revision, oldest) for span in spans), None)
+        if shared_revision is None or shared_revision > revision:
             return False
 
-        def includes_cluster_versions(last: int, replay: Replay) -> bool:
+        def includes_cluster_versions(last_revision: int, replay: Replay) -> bool:
             backup_rows = replay.versions()
-            cluster_rows = takewhile(lambda row: revision_of(row[0]) <= last, file.rows(VERSIONS))
+            cluster_rows = takewhile(lambda row: revision_of(row[0]) <= last_revision, file.rows(VERSIONS))
             return all(row in backup_rows for row in cluster_rows if row[1])  # `in` advances `backup_rows`
 
         # If that revision cannot be restored because an object is damaged, compare at a later snapshot.
-        later = [stored.revision for stored in timeline.snapshots if shared < stored.revision <= revision]
-        for last in [shared, *later]:
+        later = [
+            stored.revision for stored in timeline.snapshots if shared_revision < stored.revision <= revision
+        ]
+        for last_revision in [shared_revision, *later]:
             try:
-                return replayed(repository, timeline, Moment(last), partial(includes_cluster_versions, last))[
-                    0
-                ]
+                check = partial(includes_cluster_versions, last_revision)
+                is_included, _ = replayed(repository, timeline, Moment(last_revision), check)
+                return is_included
             except StorageError:
                 raise
             except BackupError:

@@ -57,13 +57,15 @@ def backdated(timeline: Timeline, time_ms: int) -> list[Entry]:
     dated well after `time_ms`. The uploader's clock has gone back in between, and there is no way to tell
     which of the dates is right."""
     dated_earlier = [entry for entry in timeline.of_kind(SNAPSHOT, SEGMENT) if entry.begin_ms <= time_ms]
-    present_ms, skew_ms = now_ms(), CLOCK_SKEW_S * 1000
+    present_ms = now_ms()
+    skew_ms = CLOCK_SKEW_S * 1000
     reached, position = 0, 0
     for later in timeline.segments:
         # Skip a segment that is dated in the future, because its own date is certainly wrong.
         if later.after < later.revision and time_ms < later.begin_ms <= present_ms:
             while position < len(dated_earlier) and dated_earlier[position].revision < later.revision:
-                reached, position = dated_earlier[position].revision, position + 1
+                reached = dated_earlier[position].revision
+                position = position + 1
             following = [
                 entry for entry in dated_earlier[position : position + 1] if entry.after >= later.revision
             ]

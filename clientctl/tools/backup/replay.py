@@ -63,17 +63,17 @@ class Replay:
         self._moment = moment
         self._scratch = scratch
         self._stack = stack
-        self._opened: dict[str, SnapshotFile] = {}
+        self._open_files: dict[str, SnapshotFile] = {}
         self.base, self._segments = timeline.chain(moment.revision, moment.time_ms)
-        self._file = self._open(self.base)
+        self._base_file = self._open(self.base)
         earlier = (segment for segment in timeline.segments if segment.revision <= moment.revision)
         # The last object that recorded leases and users before the moment.
-        self._observation = max(
+        self._last_observation = max(
             [self.base, *(entry for entry in earlier if is_complete_by(entry, moment.time_ms))],
             key=by_position,
         )
-        self._seen_ms = self._observation.end_ms
-        self._ttls = self._file.leases()
+        self._seen_ms = self._last_observation.end_ms
+        self._ttls = self._base_file.leases()
         """The TTLs that were recorded around the row that `versions` has last yielded."""
         self._written_ms = self.base.end_ms
         """Roughly when the row that `versions` has last yielded was written."""
@@ -81,46 +81,50 @@ class Replay:
     def versions(self) -> Iterator[Row]:
         """Yield all versions up to the moment, in order. A replay allows only one call of either this method
         or `write`."""
-        row, size_bytes = None, 0
+        row = None
+        size_bytes = 0
         try:
-            for count, row in enumerate(self._file.take_versions()):
+            for count, row in enumerate(self._base_file.take_versions()):
                 size_bytes += len(row[1])
                 if not count % _ROWS_PER_PROGRESS:
-                    self._repository.progress("Reading the snapshot", size_bytes, self._file.size_bytes)
+                    self._repository.progress("Reading the snapshot", size_bytes, self._base_file.size_bytes)
                 yield row
-            reached = self._file.revision(row)
+            last_revision = self._base_file.revision(row)
         except NotBolt as error:
             raise Damaged(self.base.name, f"is damaged: {error}") from None
-        if reached != self.base.revision:
-            raise Damaged(self.base.name, f"is misnamed: it holds revision {reached}")
-        before, recorded_ms = self._ttls, self.base.end_ms
+        if last_revision != self.base.revision:
+            raise Damaged(self.base.name, f"is misnamed: it holds revision {last_revision}")
+        previous_ttls = self._ttls
+        recorded_ms = self.base.end_ms
         records = self._repository.get_records(self._segments, Segment)
-        for count, (entry, read) in enumerate(zip(self._segments, records, strict=True)):
+        for count, (entry, read_segment) in enumerate(zip(self._segments, records, strict=True)):
             self._repository.progress("Replaying the changes", count, len(self._segments))
-            segment = read()
-            after = {lease: ttl_s for lease, ttl_s in segment.leases.items() if ttl_s}
-            self._ttls, before = before | after, after
+            segment = read_segment()
+            segment_ttls = {lease: ttl_s for lease, ttl_s in segment.leases.items() if ttl_s}
+            self._ttls = previous_ttls | segment_ttls
+            previous_ttls = segment_ttls
             # If more than a heartbeat interval lies between two objects, the uploader was down, and saw the
             # changes later than they were made.
             self._written_ms = min(entry.begin_ms, recorded_ms + int(1000 * HEARTBEAT_S))
-            yield from self._changes(entry, segment, reached)
-            reached, recorded_ms = entry.revision, entry.end_ms
+            yield from self._rows_of_segment(entry, segment, last_revision)
+            last_revision, recorded_ms = entry.revision, entry.end_ms
 
-    def _changes(self, entry: Entry, segment: Segment, after: int) -> Iterator[Row]:
+    def _rows_of_segment(self, entry: Entry, segment: Segment, after_revision: int) -> Iterator[Row]:
         """Yield a segment's rows after a revision, up to the moment."""
-        revision, last = entry.after, self._moment.revision
+        revision, last_revision = entry.after, self._moment.revision
         for batch in segment.batches:
             try:
                 events = WatchResponse.FromString(batch.response).events
             except DecodeError:
                 raise Damaged(entry.name, "is damaged: its events cannot be read") from None
             for row in rows_of(events):
-                previous, revision = revision, revision_of(row[0])
+                previous = revision
+                revision = revision_of(row[0])
                 if not previous <= revision <= previous + 1:
                     raise Damaged(entry.name, f"is damaged: revision {revision} follows {previous}")
-                if revision > last:
+                if revision > last_revision:
                     return
-                if revision > after:
+                if revision > after_revision:
                     self._seen_ms = max(self._seen_ms, batch.seen_ms)
                     yield row
         if revision != entry.revision:
@@ -129,8 +133,8 @@ class Replay:
     def write(self, path: Path, reached: int = 0) -> tuple[int, int | None, dict[int, int]]:
         """Write the moment as a snapshot. Return `Restored.seen_ms`, `stale_auth_ms` and `guessed_ttls`.
         `reached` is the highest revision in the whole backup."""
-        guessed: dict[int, int] = {}
-        attached = self._stack.enter_context(scratch_map())
+        guessed_ttls: dict[int, int] = {}
+        attachments = self._stack.enter_context(scratch_map())
 
         def versions() -> Iterator[Row]:
             has_leases = False
@@ -139,27 +143,28 @@ class Replay:
                 if pair.lease and not is_tombstone(row[0]):
                     ttl_s = self._ttls.get(pair.lease, 0)
                     packed = _ATTACHMENT.pack(pair.lease, ttl_s, self._written_ms, is_lock_key(pair))
-                    attached.put(shortened(pair.key), packed)
+                    attachments.put(shortened(pair.key), packed)
                     has_leases = True
                 elif has_leases:
-                    attached.delete(shortened(pair.key))
+                    attachments.delete(shortened(pair.key))
                 yield row
 
         def leases() -> Iterator[Row]:
             """Yield the lease rows, after `versions` has been consumed. They include the lease of every key,
             even if no poll of the uploader has seen that lease."""
-            if self._observation is self.base:
-                ttls = self._file.leases()
+            if self._last_observation is self.base:
+                ttls = self._base_file.leases()
             else:
-                ttls = self._repository.get_record(self._observation, Segment).leases
+                ttls = self._repository.get_record(self._last_observation, Segment).leases
             first_keys: dict[int, tuple[int, bytes]] = {}
             leases_with_data = set[int]()
-            for key, packed in attached.items():
+            for key, packed in attachments.items():
                 lease, ttl_s, written_ms, is_lock = _ATTACHMENT.unpack(packed)
                 ttls[lease] = ttls.get(lease) or ttl_s
                 if not ttls[lease]:
                     first_keys[lease] = min(first_keys.get(lease, (written_ms, key)), (written_ms, key))
-                    leases_with_data.update(() if is_lock else (lease,))
+                    if not is_lock:
+                        leases_with_data.add(lease)
             ttls |= self._search_ttls({lease for lease, ttl_s in ttls.items() if not ttl_s})
             ttls |= self._lifetimes({lease: first for lease, first in first_keys.items() if not ttls[lease]})
             ttls |= {
@@ -167,22 +172,27 @@ class Replay:
             }
             # The remaining leases may hold data, which would be deleted if the guessed TTL were too short.
             longest_s = max([UNKNOWN_TTL_S, *ttls.values()])
-            guessed.update({lease: longest_s for lease, ttl_s in ttls.items() if not ttl_s})
-            yield from snapshot_file.lease_rows(ttls | guessed)
+            guessed_ttls.update({lease: longest_s for lease, ttl_s in ttls.items() if not ttl_s})
+            yield from snapshot_file.lease_rows(ttls | guessed_ttls)
 
-        auth = self._auth_snapshot()
-        auth_file = self._file if auth in (None, self.base) else self._open(auth or self.base)
-        buckets: dict[bytes, Iterable[Row]] = {name: self._file.rows(name) for name in self._file.buckets()}
+        auth_snapshot = self._auth_snapshot()
+        auth_file = (
+            self._base_file if auth_snapshot in (None, self.base) else self._open(auth_snapshot or self.base)
+        )
+        buckets: dict[bytes, Iterable[Row]] = {
+            name: self._base_file.rows(name) for name in self._base_file.buckets()
+        }
         buckets |= {name: auth_file.rows(name) for name in snapshot_file.AUTH_BUCKETS}
         buckets |= {snapshot_file.VERSIONS: versions(), snapshot_file.LEASES: leases()}
-        buckets[snapshot_file.META] = self._meta(reached)
+        buckets[snapshot_file.META] = self._meta_rows(reached)
         snapshot_file.write_snapshot(path, buckets)
-        return self._seen_ms, None if auth else self.base.end_ms, guessed
+        return self._seen_ms, None if auth_snapshot else self.base.end_ms, guessed_ttls
 
-    def _meta(self, reached: int) -> list[Row]:
+    def _meta_rows(self, reached: int) -> list[Row]:
         """Return the base's bucket `meta`, from which a restored cluster learns its ancestors and the
         revision of the fork."""
-        rows, lineage = dict(self._file.rows(snapshot_file.META)), self._file.lineage(self.base.revision)
+        rows = dict(self._base_file.rows(snapshot_file.META))
+        lineage = self._base_file.lineage(self.base.revision)
         if lineage is None and self._timeline.origin:  # the servers were upgraded after the base was taken
             lineage = Lineage(self._timeline.id.cluster_id)
         if lineage:
@@ -196,27 +206,31 @@ class Replay:
     def _search_ttls(self, leases: set[int]) -> dict[int, int]:
         """Search later segments, the base snapshot and the next snapshot for the TTLs of these leases. Return
         the TTLs that are found."""
-        found: dict[int, int] = {}
+        found_ttls: dict[int, int] = {}
 
         def take(ttls: dict[int, int]) -> None:
-            found.update({lease: ttls[lease] for lease in leases if ttls.get(lease)})
-            leases.difference_update(found)
+            found_ttls.update({lease: ttls[lease] for lease in leases if ttls.get(lease)})
+            leases.difference_update(found_ttls)
 
-        later = [entry for entry in self._timeline.entries if entry.position > self._observation.position]
-        misses = 0
-        for entry in (entry for entry in later if entry.kind == SEGMENT):
-            if not leases or misses == LEASE_SEARCH_SEGMENTS:
+        later = [
+            entry for entry in self._timeline.entries if entry.position > self._last_observation.position
+        ]
+        consecutive_misses = 0
+        for entry in later:
+            if entry.kind != SEGMENT:
+                continue
+            if not leases or consecutive_misses == LEASE_SEARCH_SEGMENTS:
                 break
             with suppress(Damaged):
                 ttls = self._repository.get_record(entry, Segment).leases
-                misses = misses + 1 if leases.isdisjoint(ttls) else 0
+                consecutive_misses = consecutive_misses + 1 if leases.isdisjoint(ttls) else 0
                 take(ttls)
         if leases:
-            take(self._file.leases())
+            take(self._base_file.leases())
         if leases and (snapshot := next((entry for entry in later if entry.kind == SNAPSHOT), None)):
             with suppress(Damaged, NotBolt):
                 take(self._open(snapshot).leases())
-        return found
+        return found_ttls
 
     def _lifetimes(self, first_keys: Mapping[int, tuple[int, bytes]]) -> dict[int, int]:
         """Return the approximate lifetime in seconds of each lease whose end the backup shows. `first_keys`
@@ -224,39 +238,40 @@ class Replay:
         if not first_keys:
             return {}
         lifetimes: dict[int, int] = {}
-        leases, detached = {key: lease for lease, (_, key) in first_keys.items()}, set[int]()
+        leases_by_key = {key: lease for lease, (_, key) in first_keys.items()}
+        detached_leases = set[int]()
         later = [entry for entry in self._timeline.segments if entry.revision > self._moment.revision]
         with suppress(Damaged, DecodeError):
             for entry in later[:LEASE_SEARCH_SEGMENTS]:
                 segment = self._repository.get_record(entry, Segment)
                 for batch in segment.batches:
                     for event in WatchResponse.FromString(batch.response).events:
-                        lease = leases.get(shortened(event.kv.key), event.kv.lease)
+                        lease = leases_by_key.get(shortened(event.kv.key), event.kv.lease)
                         if lease != event.kv.lease and event.kv.mod_revision > self._moment.revision:
-                            detached.add(lease)
+                            detached_leases.add(lease)
                 # A lease has ended if its key is detached and the segment does not list the lease. One sign
                 # is not enough, because a lease can outlive its keys, and a poll can have failed.
-                for lease in detached - segment.leases.keys() - lifetimes.keys():
+                for lease in detached_leases - segment.leases.keys() - lifetimes.keys():
                     lived_s = math.ceil((entry.end_ms - first_keys[lease][0]) / 1000)
                     lifetimes[lease] = max(ENDED_TTL_MIN_S, lived_s)
         return lifetimes
 
     def _auth_snapshot(self) -> Entry | None:
         """Return a snapshot with the users and roles of the moment. Only snapshots have passwords."""
-        wanted = self._observation.auth
-        if wanted in (0, self.base.auth):
+        wanted_auth = self._last_observation.auth
+        if wanted_auth in (0, self.base.auth):
             return self.base
         later = (snapshot for snapshot in self._timeline.snapshots if snapshot.position > self.base.position)
-        return next((entry for entry in later if entry.auth == wanted), None)
+        return next((entry for entry in later if entry.auth == wanted_auth), None)
 
     def _open(self, entry: Entry) -> SnapshotFile:
-        if entry.digest in self._opened:
-            return self._opened[entry.digest]
+        if entry.digest in self._open_files:
+            return self._open_files[entry.digest]
         path = self._scratch / entry.digest
         self._stack.callback(path.unlink, missing_ok=True)
         self._repository.get_file(entry, path)
         try:
-            return self._opened.setdefault(entry.digest, self._stack.enter_context(SnapshotFile(path)))
+            return self._open_files.setdefault(entry.digest, self._stack.enter_context(SnapshotFile(path)))
         except NotBolt as error:
             raise Damaged(entry.name, f"is damaged: {error}") from None
 
@@ -289,11 +304,15 @@ def restore(
     """Write the moment to a new file, which appears only once it is complete. For `reached`, see
     `Replay.write`."""
     with scratch_directory(path.parent) as directory:
-        partial = Path(directory) / "restored"
+        partial_path = Path(directory) / "restored"
         facts, bypassed = replayed(
-            repository, timeline, moment, lambda replay: replay.write(partial, reached), partial.parent
+            repository,
+            timeline,
+            moment,
+            lambda replay: replay.write(partial_path, reached),
+            partial_path.parent,
         )
-        partial.chmod(0o600)
-        sync(partial)
-        move_into_place(partial, path)
+        partial_path.chmod(0o600)
+        sync(partial_path)
+        move_into_place(partial_path, path)
     return Restored(moment.revision, *facts, bypassed)

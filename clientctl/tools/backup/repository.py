@@ -47,7 +47,9 @@ class Repository:
 
     def entries(self, folder: str = "", start: str = "") -> list[Entry]:
         """Return the objects that `Storage.list` finds with these arguments."""
-        return list(filter(None, (Entry.parse(*found) for found in self.storage.list(folder, start))))
+        return list(
+            filter(None, (Entry.parse(*name_and_size) for name_and_size in self.storage.list(folder, start)))
+        )
 
     def marks(self) -> list[Mark]:
         return list(filter(None, (Mark.parse(name) for name, _ in self.storage.list(MARKS))))
@@ -71,24 +73,25 @@ class Repository:
         with tempfile.TemporaryFile(dir=path.parent) as packed:
             with (
                 path.open("rb") as source,
-                gzip.GzipFile("", "wb", COMPRESSION_LEVEL, packed, mtime=0) as packing,
+                gzip.GzipFile("", "wb", COMPRESSION_LEVEL, packed, mtime=0) as compressor,
             ):
                 while chunk := source.read(CHUNK_BYTES):
-                    packing.write(chunk)
+                    compressor.write(chunk)
                     self.progress("Compressing the snapshot", source.tell(), path.stat().st_size)
             if deletes:
                 path.unlink()
             return self._put(entry, packed)
 
     def get_record[Record: (Segment, Check)](self, entry: Entry, kind: type[Record]) -> Record:
-        return _decoded(entry, kind, partial(self._fetch, entry))
+        return _decode_record(entry, kind, partial(self._fetch, entry))
 
     def get_records[Record: (Segment, Check)](
         self, entries: Sequence[Entry], kind: type[Record]
     ) -> Iterator[Callable[[], Record]]:
         """Yield a function for each entry, which returns its record or raises as `get_record` does. The next
         objects are fetched meanwhile."""
-        prefetched, prefetched_bytes = deque[tuple[Entry, Callable[[], bytes]]](), 0
+        prefetched = deque[tuple[Entry, Callable[[], bytes]]]()
+        prefetched_bytes = 0
         for entry in entries:
             while prefetched and (
                 len(prefetched) == self.storage.parallel_reads
@@ -96,11 +99,11 @@ class Repository:
             ):
                 oldest, fetched = prefetched.popleft()
                 prefetched_bytes -= oldest.size_bytes
-                yield partial(_decoded, oldest, kind, fetched)
+                yield partial(_decode_record, oldest, kind, fetched)
             fetch = partial(self._fetch, entry)
             prefetched.append((entry, _fetch_in_thread(fetch) if self.storage.parallel_reads > 1 else fetch))
             prefetched_bytes += entry.size_bytes
-        yield from (partial(_decoded, oldest, kind, fetched) for oldest, fetched in prefetched)
+        yield from (partial(_decode_record, oldest, kind, fetched) for oldest, fetched in prefetched)
 
     def _fetch(self, entry: Entry) -> bytes:
         packed = io.BytesIO()
@@ -109,14 +112,14 @@ class Repository:
 
     def get_file(self, entry: Entry, path: Path) -> None:
         """Unpack an object as it arrives, so that it needs no second file."""
-        unpacking, received_bytes = zlib.decompressobj(_GZIP_WINDOW_BITS), 0
+        decompressor, received_bytes = zlib.decompressobj(_GZIP_WINDOW_BITS), 0
 
         def receive(chunk: bytes) -> None:
             nonlocal received_bytes
             received_bytes += len(chunk)
-            while not unpacking.eof and (unpacked := unpacking.decompress(chunk, CHUNK_BYTES)):
+            while not decompressor.eof and (unpacked := decompressor.decompress(chunk, CHUNK_BYTES)):
                 file.write(unpacked)
-                chunk = unpacking.unconsumed_tail
+                chunk = decompressor.unconsumed_tail
                 self.progress("Fetching the snapshot", received_bytes, entry.size_bytes)
 
         try:
@@ -125,7 +128,7 @@ class Repository:
         except zlib.error as error:
             self.check(entry)  # if the checksum is wrong too, report that instead
             raise Damaged(entry.name, f"is damaged: {error}") from None
-        if not unpacking.eof:
+        if not decompressor.eof:
             raise Damaged(entry.name, "is damaged: it is truncated")
 
     def check(self, entry: Entry, receive: Callable[[bytes], object] = len) -> None:
@@ -168,7 +171,7 @@ def _fetch_in_thread(fetch: Callable[[], bytes]) -> Callable[[], bytes]:
     return fetched.result
 
 
-def _decoded[Record: (Segment, Check)](
+def _decode_record[Record: (Segment, Check)](
     entry: Entry, kind: type[Record], fetch: Callable[[], bytes]
 ) -> Record:
     packed = fetch()

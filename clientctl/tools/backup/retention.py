@@ -27,7 +27,8 @@ def expired(timeline: Timeline, policy: Policy, now_ms: int, idle_s: float = 0.0
     def age_s(snapshot: Entry) -> float:
         return _recorded_s(timeline, snapshot, policy) + idle_s
 
-    sound, verified = timeline.sound_snapshots(), timeline.last_verified()
+    sound = timeline.sound_snapshots()
+    verified = timeline.last_verified()
     old = [snapshot for snapshot in sound if snapshot.end_ms <= now_ms - policy.keep_s * 1000]
     old = old[: bisect_left(old, True, key=lambda entry: age_s(entry) < policy.keep_s)]
     if not verified or not old:

@@ -78,7 +78,7 @@ def plan_deletions(
     """
     if usage:
         entries = [entry for timeline in timelines for entry in timeline.entries]
-        record = _updated(record, usage, entries, policy.max_size_bytes)
+        record = _record_after_measurement(record, usage, entries, policy.max_size_bytes)
     limit_bytes = policy.max_size_bytes or record.default_limit_bytes
     current = next((timeline for timeline in timelines if timeline.id == own), Timeline(own, ()))
     earlier = [timeline for timeline in timelines if _is_predecessor(timeline, current)]
@@ -100,6 +100,7 @@ def plan_deletions(
 
 
 def size_on_disk(entries: Iterable[Entry], file_bytes_min: int = 0) -> int:
+    """Return the total size, with each file rounded up to whole blocks and to at least `file_bytes_min`."""
     sizes = (entry.size_bytes + -entry.size_bytes % config.BLOCK_BYTES for entry in entries)
     return sum(max(size_bytes, file_bytes_min) for size_bytes in sizes)
 
@@ -109,7 +110,8 @@ def oldest_restore_points(timelines: Iterable[Timeline]) -> Iterator[list[Entry]
     objects up to the next sound snapshot. A timeline's last verified snapshot and the objects after it are
     never yielded."""
     for timeline in timelines:
-        sound, verified = set(timeline.sound_snapshots()), timeline.last_verified()
+        sound = set(timeline.sound_snapshots())
+        verified = timeline.last_verified()
         if not verified:
             continue
         group: list[Entry] = []
@@ -122,7 +124,9 @@ def oldest_restore_points(timelines: Iterable[Timeline]) -> Iterator[list[Entry]
             group.append(entry)
 
 
-def _updated(record: Record, usage: Usage, entries: Sequence[Entry], chosen_bytes: int | None) -> Record:
+def _record_after_measurement(
+    record: Record, usage: Usage, entries: Sequence[Entry], chosen_bytes: int | None
+) -> Record:
     """Return the record after a measurement. `chosen_bytes` is the operator's limit."""
     measured_bytes = max(config.BLOCK_BYTES, usage.bytes_per_inode)
     file_bytes_min = min(measured_bytes, record.file_bytes_min or config.BYTES_PER_INODE_MAX)

@@ -45,12 +45,12 @@ def shortened(key: bytes) -> bytes:
 
 def rows_of(events: Iterable[Event]) -> Iterator[Row]:
     """Yield the rows that etcd stores for the events of whole revisions."""
-    revision = sub = 0
+    revision = sub_revision = 0
     for event in events:
         pair = event.kv
-        sub = sub + 1 if pair.mod_revision == revision else 0
+        sub_revision = sub_revision + 1 if pair.mod_revision == revision else 0
         revision = pair.mod_revision
-        revision_key = _REVISION_KEY.pack(revision, b"_", sub)
+        revision_key = _REVISION_KEY.pack(revision, b"_", sub_revision)
         if event.type == Event.DELETE:
             yield revision_key + _TOMBSTONE, KeyValue(key=pair.key).SerializeToString()
         else:
@@ -85,23 +85,23 @@ class SnapshotFile(BoltFile):
     def take_versions(self) -> Iterator[Row]:
         """Yield the key versions, and destroy them in the file, which must be a temporary one. On Linux,
         their disk space is freed as they are read, so that writing a copy needs no additional space."""
-        first = last = 0
+        run_begin = run_end = 0
 
         def free(begin: int, end: int) -> None:
-            nonlocal first, last
-            if begin != last or last - first >= CHUNK_BYTES:
+            nonlocal run_begin, run_end
+            if begin != run_end or run_end - run_begin >= CHUNK_BYTES:
                 # Free only whole pages. The kernel would round a partial page up, and destroy rows that are
                 # still to be read.
-                first, last = first + -first % mmap.PAGESIZE, last - last % mmap.PAGESIZE
-                if first < last and hasattr(mmap, "MADV_REMOVE"):
+                run_begin, run_end = run_begin + -run_begin % mmap.PAGESIZE, run_end - run_end % mmap.PAGESIZE
+                if run_begin < run_end and hasattr(mmap, "MADV_REMOVE"):
                     with (
                         suppress(OSError),  # not every file system can map for writing, or punch holes
                         self._path.open("r+b") as file,
                         mmap.mmap(file.fileno(), 0) as pages,
                     ):
-                        pages.madvise(mmap.MADV_REMOVE, first, last - first)
-                first = begin
-            last = end
+                        pages.madvise(mmap.MADV_REMOVE, run_begin, run_end - run_begin)
+                run_begin = begin
+            run_end = end
 
         yield from self.rows(VERSIONS, free)
 

@@ -32,17 +32,17 @@ async def history_of(
     if len(timelines) == 1 and not (lineage and timelines[0].origin):
         return [(timelines[0], math.inf)]  # the only one, and its cluster cannot be identified
     with_same_id = (timeline for timeline in timelines if timeline.id.cluster_id == header.cluster_id)
-    own = [timeline for timeline in with_same_id if timeline.snapshots]
-    if len(own) > 1 or not (lineage and all(timeline.origin for timeline in own)):
-        own = await _matching_timelines(client, repository, own, header.revision)
-    found = [(timeline, math.inf) for timeline in own]
+    own_timelines = [timeline for timeline in with_same_id if timeline.snapshots]
+    if len(own_timelines) > 1 or not (lineage and all(timeline.origin for timeline in own_timelines)):
+        own_timelines = await _matching_timelines(client, repository, own_timelines, header.revision)
+    history = [(timeline, math.inf) for timeline in own_timelines]
     if lineage:
         for fork in lineage.ancestors:
             # If several timelines have one cluster id, they may be of different lineages.
             parents = [timeline for timeline in timelines if timeline.id.cluster_id == fork.parent]
             if len(parents) == 1:
-                found.append((parents[0], lineage.shared_with(fork.parent)))
-    return found
+                history.append((parents[0], lineage.shared_with(fork.parent)))
+    return history
 
 
 async def _matching_timelines(
@@ -52,9 +52,9 @@ async def _matching_timelines(
     compared, return that one."""
     proven, possible = [], []
     for timeline in sorted(timelines, key=lambda timeline: timeline.spans()[-1].last.position, reverse=True):
-        if (last := timeline.spans()[-1].last.revision) <= revision:
+        if (last_revision := timeline.spans()[-1].last.revision) <= revision:
             try:
-                await check_history(client, repository, timeline, last)
+                await check_history(client, repository, timeline, last_revision)
                 proven.append(timeline)
             except StorageError:
                 raise
@@ -70,14 +70,15 @@ def choose_own(
 ) -> list[tuple[Timeline, float]]:
     """Return those results of `history_of` that had begun by the revision, or at this time. Raises
     BackupError if there is none."""
-    if begun := [
-        (timeline, shared)
-        for timeline, shared in history
+    begun = [
+        (timeline, shared_revision)
+        for timeline, shared_revision in history
         if any(
-            snapshot.revision <= (revision or shared) and is_complete_by(snapshot, time_ms)
+            snapshot.revision <= (revision or shared_revision) and is_complete_by(snapshot, time_ms)
             for snapshot in timeline.snapshots
         )
-    ]:
+    ]
+    if begun:
         return begun
     what = "this cluster" if revision is None and time_ms is None else "that point in this cluster's history"
     raise BackupError(
@@ -86,17 +87,21 @@ def choose_own(
 
 
 def find_shared_moment(
-    repository: Repository, timeline: Timeline, shared: float, revision: int | None, time_ms: int | None
+    repository: Repository,
+    timeline: Timeline,
+    shared_revision: float,
+    revision: int | None,
+    time_ms: int | None,
 ) -> Moment:
-    """Like `find_moment`, but limited to the revisions up to `shared`, the last one that the timeline shares
-    with the cluster."""
-    if revision is None and time_ms is None and shared < timeline.reached:
-        revision = int(shared)
+    """Like `find_moment`, but limited to the revisions up to `shared_revision`, the last one that the
+    timeline shares with the cluster."""
+    if revision is None and time_ms is None and shared_revision < timeline.reached:
+        revision = int(shared_revision)
     moment = find_moment(repository, timeline, revision, time_ms)
-    if moment.revision > shared:
+    if moment.revision > shared_revision:
         raise BackupError(
-            f"this cluster diverged from timeline {timeline.id.number} at revision {shared}: to recover the "
-            f"changes that it dropped, give --timeline {timeline.id.number}"
+            f"this cluster diverged from timeline {timeline.id.number} at revision {shared_revision}: to "
+            f"recover the changes that it dropped, give --timeline {timeline.id.number}"
         )
     return moment
 
@@ -170,43 +175,49 @@ def recorded_deletions(
 ) -> RecordedDeletions:
     """Return the deletions in the range. `history` is as from `history_of`. A key counts as having had no
     lease if the segments lack its last put. Blocks; raises BackupError."""
-    found, leased = RecordedDeletions(DeletionLog(with_leased=with_leased)), set[bytes]()
-    for timeline, shared in reversed(history):
+    recorded = RecordedDeletions(DeletionLog(with_leased=with_leased))
+    leased_keys = set[bytes]()
+    for timeline, shared_revision in reversed(history):
         damaged: Damaged | None = None
-        for batch in _batches(repository, timeline, shared):
+        for batch in _batches(repository, timeline, shared_revision):
             if isinstance(batch, Damaged):
                 damaged = batch
                 continue
             seen_ms, events = batch
-            for event in (event for event in events if _contains(keys, event.kv.key)):
+            for event in events:
+                if not _contains(keys, event.kv.key):
+                    continue
                 key, revision = event.kv.key, event.kv.mod_revision
                 if event.type == Event.DELETE:
-                    found.log.on_delete(revision, key, had_lease=key in leased)
+                    recorded.log.on_delete(revision, key, had_lease=key in leased_keys)
                 else:
-                    found.log.on_put(key)
-                (leased.add if event.kv.lease else leased.discard)(key)
-                if found.log.newest == revision:
-                    found.times_s[revision], found.newest[timeline.id] = seen_ms // 1000, revision
+                    recorded.log.on_put(key)
+                if event.kv.lease:
+                    leased_keys.add(key)
+                else:
+                    leased_keys.discard(key)
+                if recorded.log.newest == revision:
+                    recorded.times_s[revision], recorded.newest[timeline.id] = seen_ms // 1000, revision
                     damaged = None
         if damaged is not None:  # the damaged segment may hold a later deletion
             raise damaged
-    return found
+    return recorded
 
 
 def _batches(
-    repository: Repository, timeline: Timeline, shared: float
+    repository: Repository, timeline: Timeline, shared_revision: float
 ) -> Iterator[tuple[int, list[Event]] | Damaged]:
-    """Yield each event up to the revision `shared` once, in batches with the time at which they were seen,
-    and the error of each damaged segment whose revisions no other object covers."""
-    reached = 0
-    segments = [entry for entry in timeline.segments if entry.after < min(entry.revision, shared)]
+    """Yield each event up to the revision `shared_revision` once, in batches with the time at which they were
+    seen, and the error of each damaged segment whose revisions no other object covers."""
+    last_revision = 0
+    segments = [entry for entry in timeline.segments if entry.after < min(entry.revision, shared_revision)]
     records = repository.get_records(segments, Segment)
-    for count, (entry, read) in enumerate(zip(segments, records, strict=True)):
+    for count, (entry, read_segment) in enumerate(zip(segments, records, strict=True)):
         repository.progress("Searching for deletions", count, len(segments))
-        if reached >= min(entry.revision, shared):
+        if last_revision >= min(entry.revision, shared_revision):
             continue
         try:
-            batches: list[RecordedEvents] = read().batches
+            batches: list[RecordedEvents] = read_segment().batches
         except Damaged as damaged:
             timeline = timeline.without({entry.name})
             if not timeline.covers(entry.after, entry.revision):
@@ -214,8 +225,11 @@ def _batches(
             continue
         for batch in batches:
             events = WatchResponse.FromString(batch.response).events
-            yield batch.seen_ms, [event for event in events if reached < event.kv.mod_revision <= shared]
-        reached = entry.revision
+            yield (
+                batch.seen_ms,
+                [event for event in events if last_revision < event.kv.mod_revision <= shared_revision],
+            )
+        last_revision = entry.revision
 
 
 def find_deleted(
@@ -227,12 +241,12 @@ def find_deleted(
 ) -> Past | None:
     """Return the keys as they were before the last deletion in the range; None if there was none. Blocks;
     raises BackupError."""
-    for timeline, shared in history:
+    for timeline, shared_revision in history:
         # Try the timeline's newest state first, because the deletion may have happened after the timeline's
         # end.
-        newest = find_shared_moment(repository, timeline, shared, None, None)
+        newest = find_shared_moment(repository, timeline, shared_revision, revision=None, time_ms=None)
         deleted_at = recorded.newest.get(timeline.id, 0)
-        for moment in (newest, *before_deletions(timeline, deleted_at, shared)):
+        for moment in (newest, *before_deletions(timeline, deleted_at, shared_revision)):
             past = read_past(repository, timeline, keys, moment)
             is_recorded = moment is not newest and timeline.covers(moment.revision, moment.revision + 1)
             if is_recorded or has_missing_keys(past):
@@ -241,16 +255,18 @@ def find_deleted(
     return None
 
 
-def before_deletions(timeline: Timeline, deleted_at: int, shared: float) -> list[Moment]:
+def before_deletions(timeline: Timeline, deleted_at: int, shared_revision: float) -> list[Moment]:
     """Return the moments that may directly precede the last deletion, newest first. A gap in the timeline may
     hide a deletion, so these are the moments before each gap that follows `deleted_at`, the last recorded
-    deletion, and then the moment before `deleted_at`. Revisions after `shared` do not count."""
+    deletion, and then the moment before `deleted_at`. Revisions after `shared_revision` do not count."""
     ends = [
         span.last.revision for span in reversed(timeline.spans()[:-1]) if span.last.revision >= deleted_at
     ]
-    return [Moment(revision) for revision in [*ends, deleted_at - 1] if 0 < revision <= shared]
+    return [Moment(revision) for revision in [*ends, deleted_at - 1] if 0 < revision <= shared_revision]
 
 
 def _contains(keys: Range, key: bytes) -> bool:
     start, end = keys
-    return start <= key and (end == b"\0" or key < end) if end else key == start
+    if not end:
+        return key == start
+    return start <= key and (end == b"\0" or key < end)

@@ -109,7 +109,8 @@ def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError |
 def _missing(timeline: Timeline, links: list[tuple[Entry, str]]) -> Iterator[Damaged]:
     """Yield an error for each object that a segment names as its predecessor, but that is absent. An absent
     object is no error if other objects cover its revisions, or if retention has removed it."""
-    names, spans = {entry.name for entry in timeline.entries}, timeline.spans()
+    names = {entry.name for entry in timeline.entries}
+    spans = timeline.spans()
 
     def is_covered(after: int, revision: int) -> bool:
         return any(span.first.revision <= after and revision <= span.last.revision for span in spans)

@@ -53,11 +53,10 @@ class CertificateAuthority:
         """Create a self-signed CA."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = _common_name(name)
-        usage = {"key_cert_sign": True, "crl_sign": True}
         builder = _builder(subject, subject, key.public_key(), period)
         for extension, critical in (
             (x509.BasicConstraints(ca=True, path_length=0), True),
-            (_key_usage(**usage), True),
+            (_key_usage(key_cert_sign=True, crl_sign=True), True),
             (x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False),
         ):
             builder = builder.add_extension(extension, critical)

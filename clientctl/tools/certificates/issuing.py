@@ -102,22 +102,22 @@ class CertificateDirectory:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._register = directory / REGISTER_FILE
+        self._register_path = directory / REGISTER_FILE
 
     @property
     def exists(self) -> bool:
         """True once the CAs have been created."""
-        return file_exists(self._register)
+        return file_exists(self._register_path)
 
     @property
     def cluster(self) -> str:
-        return str(self._load()["cluster"])
+        return str(self._load_register()["cluster"])
 
     def holders(self, *, revoked: bool = False) -> list[Holder]:
         """Return the valid holders, or the revoked ones."""
         return [
             Holder(name, Role(record["role"]), tuple(record["hosts"]))
-            for name, record in self._load()["holders"].items()
+            for name, record in self._load_register()["holders"].items()
             if record["revoked"] == revoked
         ]
 
@@ -125,12 +125,12 @@ class CertificateDirectory:
         """Return the serial numbers that each valid holder was issued."""
         return {
             name: sorted(serial for serials in record["serials"].values() for serial in serials)
-            for name, record in self._load()["holders"].items()
+            for name, record in self._load_register()["holders"].items()
             if not record["revoked"]
         }
 
     def revoked_serials(self) -> list[int]:
-        return sorted(serial for serials in self._load()["revoked"].values() for serial in serials)
+        return sorted(serial for serials in self._load_register()["revoked"].values() for serial in serials)
 
     def fingerprint(self) -> str:
         """Return an identifier that is unique to this directory's CAs."""
@@ -142,7 +142,7 @@ class CertificateDirectory:
 
     def init(self, cluster: str, holders: Sequence[Holder], days: float, ca_days: float = CA_DAYS) -> None:
         """Create the CAs, and issue certificates to each holder."""
-        if file_exists(self._register):
+        if file_exists(self._register_path):
             raise CertificatesRefused(
                 f"{self.directory} already contains CAs; use certs issue or certs renew"
             )
@@ -151,29 +151,27 @@ class CertificateDirectory:
             raise CertificatesRefused("the cluster needs a name; give the nodes' --initial-cluster-token")
         period = Period.from_now(ca_days)
         Period.from_now(days)  # validates `days` before any file is created
-        _private_directory(self.directory)
-        self._hide_from_git(())
-        _private_directory(self.directory / "authorities")
-        for name in CA_KINDS:
+        _make_private_directory(self.directory)
+        self._update_gitignore(())
+        _make_private_directory(self.directory / "authorities")
+        for kind in CA_KINDS:
             # The kind comes first, because a long common name is truncated.
-            ca = CertificateAuthority.make(f"{name} authority of {cluster}", period)
-            write_output(self._ca_path(name, "crt"), _certificate_pem(ca.certificate), 0o644)
-            write_output(self._ca_path(name, "key"), _key_pem(ca.key), 0o600)
-            if name in REVOCABLE:
-                self._write_crl(name, ca, ())
-        self._save({"cluster": cluster, "holders": {}, "revoked": {name: [] for name in REVOCABLE}})
+            ca = CertificateAuthority.make(f"{kind} authority of {cluster}", period)
+            write_output(self._ca_path(kind, "crt"), _certificate_pem(ca.certificate), 0o644)
+            write_output(self._ca_path(kind, "key"), _key_pem(ca.key), 0o600)
+            if kind in REVOCABLE:
+                self._write_crl(kind, ca, ())
+        self._save_register({"cluster": cluster, "holders": {}, "revoked": {kind: [] for kind in REVOCABLE}})
         for holder in holders:
             self.issue(holder, days)
 
     def hide_from_git(self) -> None:
         """Keep the keys out of any repository, unless the operator has emptied the directory's .gitignore."""
-        self._hide_from_git(self._load()["holders"])
+        self._update_gitignore(self._load_register()["holders"])
 
-    def _hide_from_git(self, holders: Iterable[str]) -> None:
-        path, generated_names = (
-            self.directory / ".gitignore",
-            ["authorities", REGISTER_FILE, MANIFEST_FILE, *holders],
-        )
+    def _update_gitignore(self, holders: Iterable[str]) -> None:
+        path = self.directory / ".gitignore"
+        generated_names = ["authorities", REGISTER_FILE, MANIFEST_FILE, *holders]
         if not file_exists(path) and set(os.listdir(self.directory)) <= {DESCRIPTION_FILE, *generated_names}:
             write_output(path, b"# This directory has private keys.\n*\n", 0o644)
         text = (
@@ -188,7 +186,7 @@ class CertificateDirectory:
     def issue(self, holder: Holder, days: float) -> None:
         """Write all files that `holder` needs to its folder, replacing any existing ones."""
         check_holders([holder])
-        register = self._load()
+        register = self._load_register()
         record = register["holders"].get(holder.name)
         if record is not None and record["role"] != holder.role:
             raise CertificatesRefused(f"{holder.name} is a {record['role']}; choose another name")
@@ -196,11 +194,11 @@ class CertificateDirectory:
         serials: dict[str, list[int]] = record["serials"] if record else {}
         period = Period.from_now(days)
         issued = {}
-        for name in HOLDINGS[holder.role]:
-            hosts = {SERVER: (*holder.hosts, SHARED_NAME), PEER: holder.hosts}.get(name, ())
-            certificate, key = self.ca(name).issue(identity, hosts, _PURPOSES[name], period)
-            issued[name] = certificate, key
-            serials.setdefault(name, []).append(certificate.serial_number)
+        for kind in HOLDINGS[holder.role]:
+            hosts = {SERVER: (*holder.hosts, SHARED_NAME), PEER: holder.hosts}.get(kind, ())
+            certificate, key = self.ca(kind).issue(identity, hosts, _PURPOSES[kind], period)
+            issued[kind] = certificate, key
+            serials.setdefault(kind, []).append(certificate.serial_number)
         register["holders"][holder.name] = {
             "role": str(holder.role),
             "hosts": list(holder.hosts),
@@ -208,24 +206,26 @@ class CertificateDirectory:
             "revoked": False,
         }
         # Save the register first: only certificates that are recorded in it can be revoked.
-        self._save(register)
+        self._save_register(register)
         folder = self.directory / holder.name
-        for name, (certificate, key) in issued.items():
-            _write_pair(folder, name, certificate, key)
-        self._distribute(holder.name, holder.role)
+        for kind, (certificate, key) in issued.items():
+            _write_pair(folder, kind, certificate, key)
+        self._copy_trust_files(holder.name, holder.role)
         if _has_own_operator(folder):
             self.issue_operator(holder.name, days)
 
     def issue_operator(self, name: str, days: float) -> None:
         """Give a server an administrator's certificate for the user root. It is renewed and revoked with the
         server's other certificates."""
-        register = self._load()
+        register = self._load_register()
         identity = Identity(register["cluster"], Role.ADMIN, name, user=OPERATOR)
         certificate, key = self.ca(CLIENT).issue(identity, (), _PURPOSES[CLIENT], Period.from_now(days))
-        self._holder(register, name)["serials"].setdefault(CLIENT, []).append(certificate.serial_number)
-        self._save(register)
+        self._holder_record(register, name)["serials"].setdefault(CLIENT, []).append(
+            certificate.serial_number
+        )
+        self._save_register(register)
         _write_pair(self.directory / name / OPERATOR_FOLDER, CLIENT, certificate, key)
-        self._distribute(f"{name}/{OPERATOR_FOLDER}", Role.ADMIN)
+        self._copy_trust_files(f"{name}/{OPERATOR_FOLDER}", Role.ADMIN)
 
     def shared_operator_folders(self) -> list[Path]:
         """Return the servers' operator folders that hold a copy of `OPERATOR`'s certificate instead of their
@@ -242,9 +242,9 @@ class CertificateDirectory:
     def renew(self, names: Sequence[str], days: float, *, all_of_them: bool = False) -> list[str]:
         """Renew the certificates of `names`, or of all holders that are due. Returns the renewed holders'
         names."""
-        register = self._load()
+        register = self._load_register()
         for name in names:
-            if self._holder(register, name)["revoked"]:
+            if self._holder_record(register, name)["revoked"]:
                 raise CertificatesRefused(f"{name} is revoked; use certs issue to give it new certificates")
         self.backdate_cas()
         renewed = []
@@ -269,23 +269,24 @@ class CertificateDirectory:
         paths = {kind: path for kind in CA_KINDS if file_exists(path := folder / f"{kind}.crt")}
         if not paths:
             raise CertificatesRefused(f"{folder} has no certificates; name a holder's folder")
-        period, extended = Period.from_now(days or max(self.default_days, RENEWED_DAYS_MIN)), {}
+        period = Period.from_now(days or max(self.default_days, RENEWED_DAYS_MIN))
+        new_certificates = {}
         for kind, path in paths.items():
             old = _read_certificate(path, "certs renew recreates it")
-            lists = (self._ca_path(kind, "crl"), folder / f"{kind}.crl")
-            if any(_is_listed(old, listed) for listed in lists if file_exists(listed)):
+            list_paths = (self._ca_path(kind, "crl"), folder / f"{kind}.crl")
+            if any(_is_listed(old, list_path) for list_path in list_paths if file_exists(list_path)):
                 return False
             serial = old.serial_number if kind in REVOCABLE else x509.random_serial_number()
             ca = self.ca(kind)
             # A certificate that is not valid yet was issued while a clock was wrong, so ignore its expiry.
-            is_kept = days is None and old.not_valid_before_utc <= datetime.now(UTC)
-            end = max(period.end, old.not_valid_after_utc) if is_kept else period.end
+            keeps_expiry = days is None and old.not_valid_before_utc <= datetime.now(UTC)
+            end = max(period.end, old.not_valid_after_utc) if keeps_expiry else period.end
             try:
-                added = SHARED_NAME if kind == SERVER else ""  # old certificates lack this name
-                extended[path] = ca.extend(old, Period(period.start, end), serial, added)
+                added_name = SHARED_NAME if kind == SERVER else ""  # old certificates lack this name
+                new_certificates[path] = ca.extend(old, Period(period.start, end), serial, added_name)
             except CertificatesRefused as refused:
                 raise CertificatesRefused(f"{path}: {refused}") from None
-        for path, certificate in extended.items():
+        for path, certificate in new_certificates.items():
             write_output(path, _certificate_pem(certificate), 0o644)
         if _has_own_operator(folder):
             self.extend(folder / OPERATOR_FOLDER, days)
@@ -295,24 +296,24 @@ class CertificateDirectory:
     def default_days(self) -> float:
         """The certificate lifetime that `setup` has recorded. It is kept in the register, because the machine
         that renews certificates has no `cluster.toml`."""
-        is_recorded = file_exists(self._register)
-        return float(self._load().get("days", CERTIFICATE_DAYS)) if is_recorded else CERTIFICATE_DAYS
+        is_recorded = file_exists(self._register_path)
+        return float(self._load_register().get("days", CERTIFICATE_DAYS)) if is_recorded else CERTIFICATE_DAYS
 
     def record_default_days(self, days: float) -> None:
-        self._save(self._load() | {"days": days})
+        self._save_register(self._load_register() | {"days": days})
 
     def folders(self) -> list[Path]:
         """Return the folders of all holders, except those that were revoked and then deleted."""
         return [
             self.directory / name
-            for name, record in self._load()["holders"].items()
+            for name, record in self._load_register()["holders"].items()
             if not record["revoked"] or (self.directory / name).is_dir()
         ]
 
     def revoke(self, name: str) -> list[Path]:
         """Revoke all certificates that `name` ever had. Returns the paths of the new revocation lists."""
-        register = self._load()
-        record = self._holder(register, name)
+        register = self._load_register()
+        record = self._holder_record(register, name)
         revoked = register["revoked"]
         kinds = [kind for kind in CA_KINDS if kind in (*HOLDINGS[Role(record["role"])], *record["serials"])]
         for kind in kinds:
@@ -324,33 +325,36 @@ class CertificateDirectory:
         record["revoked"] = True
         # Save the register before the lists. Otherwise, after a crash in between, the next revocation would
         # write lists that omit this one.
-        self._save(register)
-        changed = [self._write_crl(kind, self.ca(kind), revoked[kind]) for kind in kinds if kind in REVOCABLE]
-        self._distribute_to_all()
-        return changed
+        self._save_register(register)
+        list_paths = [
+            self._write_crl(kind, self.ca(kind), revoked[kind]) for kind in kinds if kind in REVOCABLE
+        ]
+        self._copy_trust_files_to_all()
+        return list_paths
 
     def has_incomplete_lists(self) -> bool:
         """True if a revocation is missing from a CA's list or from a server's copy of it. That happens if
         `revoke` is interrupted."""
-        revoked = self._load()["revoked"]
+        revoked = self._load_register()["revoked"]
         lists = [(kind, self._ca_path(kind, "crl")) for kind in REVOCABLE]
         for holder in self.holders():
             if (folder := self.directory / holder.name).is_dir():
                 lists += [
                     (kind, folder / f"{kind}.crl") for kind in _TRUSTS[holder.role] if kind in REVOCABLE
                 ]
-        return not all(_lists_all(path, revoked[kind]) for kind, path in lists)
+        return not all(_revokes_all(path, revoked[kind]) for kind, path in lists)
 
     def complete_lists(self) -> None:
         """Bring all revocation lists up to date with the register."""
-        for kind, serials in self._load()["revoked"].items():
-            if not _lists_all(self._ca_path(kind, "crl"), serials):
+        for kind, serials in self._load_register()["revoked"].items():
+            if not _revokes_all(self._ca_path(kind, "crl"), serials):
                 self._write_crl(kind, self.ca(kind), serials)
-        self._distribute_to_all()
+        self._copy_trust_files_to_all()
 
     def premature_cas(self) -> list[str]:
         """Return the CAs that are not valid yet, because a clock was ahead when they were made."""
-        now, paths = datetime.now(UTC), {kind: self._ca_path(kind, "crt") for kind in CA_KINDS}
+        now = datetime.now(UTC)
+        paths = {kind: self._ca_path(kind, "crt") for kind in CA_KINDS}
         return [
             kind
             for kind, path in paths.items()
@@ -360,36 +364,37 @@ class CertificateDirectory:
     def backdate_cas(self) -> None:
         """Make `premature_cas` and their revocation lists valid from now on, with the same keys."""
         for kind in self.premature_cas():
-            ca, path = self.ca(kind), self._ca_path(kind, "crt")
+            ca = self.ca(kind)
+            path = self._ca_path(kind, "crt")
             old = ca.certificate
             period = Period(Period.from_now(1).start, old.not_valid_after_utc)
             if kind in REVOCABLE:
-                self._write_crl(kind, ca, self._load()["revoked"][kind])
+                self._write_crl(kind, ca, self._load_register()["revoked"][kind])
             new = _certificate_pem(ca.extend(old, period, old.serial_number))
             write_output(path, _read_pem(path).replace(_certificate_pem(old), new), 0o644)
-            self._distribute_to_all()
+            self._copy_trust_files_to_all()
             for folder in self.directory.glob(f"*/{OPERATOR_FOLDER}/"):
-                self._distribute(f"{folder.parent.name}/{OPERATOR_FOLDER}", Role.ADMIN)
+                self._copy_trust_files(f"{folder.parent.name}/{OPERATOR_FOLDER}", Role.ADMIN)
 
     def recover_revocations(self, lists: str) -> bool:
         """Add the revocations in these PEM lists to the register and to our own lists. This brings an older
         copy of the directory up to date. Lists that our CAs have not signed are ignored. Returns False if
         nothing was missing."""
-        register = self._load()
-        before = sum(map(len, register["revoked"].values()))
+        register = self._load_register()
+        count_before = sum(map(len, register["revoked"].values()))
         for kind, serials in register["revoked"].items():
             serials += sorted(
                 revoked_by(_read_pem(self._ca_path(kind, "crt")).decode(), lists) - set(serials)
             )
-        if sum(map(len, register["revoked"].values())) == before:
+        if sum(map(len, register["revoked"].values())) == count_before:
             return False
-        self._save(register)
+        self._save_register(register)
         self.complete_lists()
         return True
 
     def revoked_elsewhere(self) -> list[str]:
         """Return the valid holders whose certificates are among the recovered revocations."""
-        register = self._load()
+        register = self._load_register()
         return [
             name
             for name, record in register["holders"].items()
@@ -403,34 +408,34 @@ class CertificateDirectory:
         """Return the versions of the CAs' revocation lists, as servers report them."""
         versions = []
         for kind in REVOCABLE:
-            ca, listed = (self._ca_path(kind, suffix) for suffix in ("crt", "crl"))
-            certificate = _read_certificate(ca, "restore it from a backup")
+            ca_path, list_path = (self._ca_path(kind, suffix) for suffix in ("crt", "crl"))
+            certificate = _read_certificate(ca_path, "restore it from a backup")
             versions += [
                 version_of(part, certificate)
-                for part in lists_by(_read_pem(ca).decode(), _read_pem(listed).decode())
+                for part in lists_by(_read_pem(ca_path).decode(), _read_pem(list_path).decode())
             ]
         return versions
 
     def show(self) -> list[tuple[str, str, Identity, datetime, str]]:
         """Return the folder, kind, identity, expiry and state of every certificate."""
-        register = self._load()
+        register = self._load_register()
         rows = []
         for name in (folder.name for folder in self.folders()):
             record = register["holders"][name]
             role = Role(record["role"])
             for kind in HOLDINGS[role]:
                 certificate = self._certificate(name, kind)
-                state = "revoked" if record["revoked"] else _state(certificate)
+                state = "revoked" if record["revoked"] else _certificate_state(certificate)
                 identity = Identity(register["cluster"], role, name)
                 rows.append((name, kind, identity, certificate.not_valid_after_utc, state))
         return rows
 
-    def ca(self, name: str) -> CertificateAuthority:
+    def ca(self, kind: str) -> CertificateAuthority:
         """Read one of `CA_KINDS`, with its key."""
-        key_path = self._ca_path(name, "key")
+        key_path = self._ca_path(kind, "key")
         try:
             key = serialization.load_pem_private_key(_read_pem(key_path), None)
-            certificate = x509.load_pem_x509_certificate(_read_pem(self._ca_path(name, "crt")))
+            certificate = x509.load_pem_x509_certificate(_read_pem(self._ca_path(kind, "crt")))
         except FileNotFoundError:
             raise CertificatesRefused(
                 f"{key_path} is missing; run this on the machine that holds the CA keys"
@@ -444,7 +449,7 @@ class CertificateDirectory:
     def ca_states(self) -> list[tuple[str, datetime, str]]:
         """Return the kind, expiry and state of each CA. The state is never "due": CAs are not
         renewed."""
-        self._load()
+        self._load_register()  # raises if the directory has no CAs
         rows = []
         for kind in CA_KINDS:
             end = _read_certificate(
@@ -481,7 +486,7 @@ class CertificateDirectory:
     def is_due(self, name: str, role: Role) -> bool:
         """True if one of the holder's certificates has less than a third of its lifetime left, or is not
         valid yet."""
-        return any(_state(self._certificate(name, kind)) != "valid" for kind in HOLDINGS[role])
+        return any(_certificate_state(self._certificate(name, kind)) != "valid" for kind in HOLDINGS[role])
 
     def lifetime_days(self, name: str, role: Role) -> float:
         """Return the shortest lifetime of the holder's certificates. One that lasts as long as its CA
@@ -498,12 +503,13 @@ class CertificateDirectory:
 
     def export(self, name: str, password: str) -> bytes:
         """Return a person's certificate and key as an encrypted PKCS #12 file, which browsers import."""
-        record = self._holder(self._load(), name)
+        record = self._holder_record(self._load_register(), name)
         if record["revoked"] or record["role"] not in (Role.ADMIN, Role.CLIENT):
             state = "revoked" if record["revoked"] else f"a {record['role']}"
             raise CertificatesRefused(f"{name} is {state}; add a person with clientctl setup --admin NAME")
-        certificate, path = self._certificate(name, CLIENT), self.directory / name / f"{CLIENT}.key"
-        if _state(certificate) == "expired":
+        certificate = self._certificate(name, CLIENT)
+        path = self.directory / name / f"{CLIENT}.key"
+        if _certificate_state(certificate) == "expired":
             raise CertificatesRefused(f"the certificate of {name} has expired; run clientctl setup first")
         # macOS and older Windows read no stronger cipher in this format.
         encryption = (
@@ -526,41 +532,41 @@ class CertificateDirectory:
         return _read_certificate(self.directory / name / f"{kind}.crt", f"certs renew {name} recreates it")
 
     @staticmethod
-    def _holder(register: dict[str, Any], name: str) -> dict[str, Any]:
+    def _holder_record(register: dict[str, Any], name: str) -> dict[str, Any]:
         if name not in register["holders"]:
             raise CertificatesRefused(f"there is no holder {name}; certs show lists all of them")
         holder: dict[str, Any] = register["holders"][name]
         return holder
 
-    def _distribute(self, name: str, role: Role) -> None:
+    def _copy_trust_files(self, name: str, role: Role) -> None:
         """Copy the CA certificates and revocation lists that a holder needs to verify others into its
         folder."""
-        for ca in _TRUSTS[role]:
-            pem = self._ca_path(ca, "crt").read_bytes()
-            write_output(self.directory / name / f"{ca}-ca.crt", pem, 0o644)
+        for kind in _TRUSTS[role]:
+            pem = self._ca_path(kind, "crt").read_bytes()
+            write_output(self.directory / name / f"{kind}-ca.crt", pem, 0o644)
             # Only servers verify callers, so only they need the lists.
-            if ca in REVOCABLE and role in (Role.NODE, Role.PROXY):
-                listed = self._ca_path(ca, "crl").read_bytes()
-                write_output(self.directory / name / f"{ca}.crl", listed, 0o644)
+            if kind in REVOCABLE and role in (Role.NODE, Role.PROXY):
+                list_pem = self._ca_path(kind, "crl").read_bytes()
+                write_output(self.directory / name / f"{kind}.crl", list_pem, 0o644)
 
-    def _distribute_to_all(self) -> None:
-        for name, holder in self._load()["holders"].items():
+    def _copy_trust_files_to_all(self) -> None:
+        for name, holder in self._load_register()["holders"].items():
             if (self.directory / name).is_dir():  # skip a deleted folder, and still update the others
-                self._distribute(name, Role(holder["role"]))
+                self._copy_trust_files(name, Role(holder["role"]))
 
-    def _write_crl(self, name: str, ca: CertificateAuthority, serials: Iterable[int]) -> Path:
-        path = self._ca_path(name, "crl")
-        listed = ca.revoke(serials, datetime.now(UTC).replace(microsecond=0))
-        write_output(path, listed.public_bytes(serialization.Encoding.PEM), 0o644)
+    def _write_crl(self, kind: str, ca: CertificateAuthority, serials: Iterable[int]) -> Path:
+        path = self._ca_path(kind, "crl")
+        revocation_list = ca.revoke(serials, datetime.now(UTC).replace(microsecond=0))
+        write_output(path, revocation_list.public_bytes(serialization.Encoding.PEM), 0o644)
         return path
 
-    def _ca_path(self, name: str, extension: str) -> Path:
-        file = f"{name}.crl" if extension == "crl" else f"{name}-ca.{extension}"
+    def _ca_path(self, kind: str, extension: str) -> Path:
+        file = f"{kind}.crl" if extension == "crl" else f"{kind}-ca.{extension}"
         return self.directory / "authorities" / file
 
-    def _load(self) -> dict[str, Any]:
+    def _load_register(self) -> dict[str, Any]:
         try:
-            register = json.loads(self._register.read_text())
+            register = json.loads(self._register_path.read_text())
         except FileNotFoundError:
             raise CertificatesRefused(
                 f"{self.directory} contains no CAs; give --dir, or create them with clientctl setup"
@@ -568,12 +574,12 @@ class CertificateDirectory:
         except ValueError:
             register = None
         if not isinstance(register, dict) or not {"cluster", "holders", "revoked"} <= register.keys():
-            raise CertificatesRefused(f"{self._register} is damaged; restore it from a backup")
+            raise CertificatesRefused(f"{self._register_path} is damaged; restore it from a backup")
         return register
 
-    def _save(self, register: dict[str, Any]) -> None:
-        self._hide_from_git(register["holders"])
-        write_output(self._register, (json.dumps(register, indent=2) + "\n").encode(), 0o600)
+    def _save_register(self, register: dict[str, Any]) -> None:
+        self._update_gitignore(register["holders"])
+        write_output(self._register_path, (json.dumps(register, indent=2) + "\n").encode(), 0o600)
 
 
 # Building and writing
@@ -597,11 +603,12 @@ def check_holders(holders: Sequence[Holder]) -> None:
                 f"{holder.role} {holder.name} needs its host names; give NAME=HOST[,HOST]"
             )
         for host in holder.hosts:
-            general_name(host)
+            general_name(host)  # raises for an invalid host
 
 
-def _state(certificate: x509.Certificate) -> str:
-    now, end = datetime.now(UTC), certificate.not_valid_after_utc
+def _certificate_state(certificate: x509.Certificate) -> str:
+    now = datetime.now(UTC)
+    end = certificate.not_valid_after_utc
     if now > end:
         return "expired"
     if now < certificate.not_valid_before_utc:
@@ -628,20 +635,20 @@ def _read_certificate(path: Path, remedy: str) -> x509.Certificate:
 
 def _is_listed(certificate: x509.Certificate, path: Path) -> bool:
     try:
-        listed = x509.load_pem_x509_crl(_read_pem(path))
+        revocation_list = x509.load_pem_x509_crl(_read_pem(path))
     except ValueError:
         raise CertificatesRefused(f"{path} is damaged; restore it from a backup") from None
-    return listed.get_revoked_certificate_by_serial_number(certificate.serial_number) is not None
+    return revocation_list.get_revoked_certificate_by_serial_number(certificate.serial_number) is not None
 
 
-def _lists_all(path: Path, serials: Iterable[int]) -> bool:
+def _revokes_all(path: Path, serials: Iterable[int]) -> bool:
     """True if a file revokes all of `serials`. While CAs are being replaced, it has several lists."""
     try:
         parts = pem_blocks(path.read_bytes(), REVOCATION_LIST)
-        listed = {entry.serial_number for part in parts for entry in x509.load_pem_x509_crl(part)}
+        listed_serials = {entry.serial_number for part in parts for entry in x509.load_pem_x509_crl(part)}
     except FileNotFoundError, ValueError:
         return False
-    return bool(parts) and listed.issuperset(serials)
+    return bool(parts) and listed_serials.issuperset(serials)
 
 
 def _has_own_operator(folder: Path) -> bool:
@@ -655,7 +662,7 @@ def _has_own_operator(folder: Path) -> bool:
 def _write_pair(
     folder: Path, kind: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> None:
-    _private_directory(folder)
+    _make_private_directory(folder)
     # Write the key first. A program that reads between the two writes sees that the key does not match the
     # old certificate, and retries.
     write_output(folder / f"{kind}.key", _key_pem(key), 0o600)
@@ -672,5 +679,5 @@ def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     )
 
 
-def _private_directory(path: Path) -> None:
+def _make_private_directory(path: Path) -> None:
     path.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -62,35 +62,41 @@ _NO_NODE: Final = Problem("cluster", "no node is serving: all of them are down o
 
 
 def diagnose(status: ClusterStatus, *, expects_backup: bool = True) -> Diagnosis:
-    found = _diagnose(status, expects_backup=expects_backup)
-    return found._replace(summary=found.summary + status.machine_summary)
+    diagnosis = _diagnose(status, expects_backup=expects_backup)
+    return diagnosis._replace(summary=diagnosis.summary + status.machine_summary)
 
 
 def _diagnose(status: ClusterStatus, *, expects_backup: bool) -> Diagnosis:
-    problems = [*status.machine_problems, *_endpoints(status)]
+    problems = [*status.machine_problems, *_endpoint_problems(status)]
     problems += map(Problem._make, broken_paths(status))
     if not status.members and any(map(health_condition_in, status.failures.values())):
         summary = "The other members are serving in its place: give them as --endpoints to check the cluster."
         return Diagnosis(summary, -1, problems)
     if not status.members:
-        problems += [] if any(map(_is_expiry, status.failures.values())) else [_NO_NODE]
+        if not any(map(_is_expiry, status.failures.values())):
+            problems.append(_NO_NODE)
         return Diagnosis("The cluster's state is unknown.", -1, problems)
-    if mixed := list(_mixed_clusters(status)):
+    if mixed := list(_mixed_cluster_problems(status)):
         return Diagnosis("The cluster's state is unknown.", -1, [*problems, *mixed])
-    view, quorum = status.view, judge_quorum(status)
+    view = status.view
+    quorum = judge_quorum(status)
     healthy = [
         voter
         for voter in quorum.voting
         if (voter, rpc_pb2.NOSPACE) not in status.alarms() and not status.health_condition_of(voter)
     ]
-    problems += _quorum(status, quorum)
+    problems += _quorum_problems(status, quorum)
     for member in status.members:
-        problems += _member(status, member, view)
-    problems += _outsiders(status)
-    problems += (*_contradictions(status), *_declaration(status, view), *_alarms(status))
+        problems += _member_problems(status, member, view)
+    problems += _outsider_problems(status)
+    problems += (
+        *_contradiction_problems(status),
+        *_declaration_problems(status, view),
+        *_alarm_problems(status),
+    )
     for name, report in status.servers():
         if report.HasField("node"):
-            problems += (*_timing(name, report), *_space(name, report.node))
+            problems += (*_timing_problems(name, report), *_space_problems(name, report.node))
         elif not report.table.member_id and quorum.has_leader and not report.table.leader:
             remedy = (
                 "run ",
@@ -98,27 +104,28 @@ def _diagnose(status: ClusterStatus, *, expects_backup: bool) -> Diagnosis:
                 "; if this persists, check its endpoints and its network path to the nodes",
             )
             problems.append(Problem(name, "does not know of a leader", remedy))
-        problems += _certificates(name, report)
-        problems += _failing_tasks(name, report)
-        problems += _event_loop(name, report)
-    problems += _silent_siblings(status)
+        problems += _certificate_problems(name, report)
+        problems += _task_problems(name, report)
+        problems += _event_loop_problems(name, report)
+    problems += _silent_sibling_problems(status)
     if status.own_warning:
         problems.append(Problem("this client", status.own_warning, _RENEW))
-    problems += _revocation_lists(status)
-    problems += _releases(status)
-    problems += _backup(status) if expects_backup else ()
+    problems += _revocation_list_problems(status)
+    problems += _release_problems(status)
+    if expects_backup:
+        problems += _backup_problems(status)
     summary = f"{len(healthy)} of {len(quorum.voters)} voters are healthy: the cluster {quorum.verdict}."
-    summary += _backup_summary(status) + _plaintext(status) + _versions(status)
+    summary += _backup_summary(status) + _plaintext_summary(status) + _versions_summary(status)
     return Diagnosis(summary, quorum.tolerated, problems)
 
 
-def _versions(status: ClusterStatus) -> str:
+def _versions_summary(status: ClusterStatus) -> str:
     names: defaultdict[str, list[str]] = defaultdict(list)
     for name, report in status.servers():
         runtime = f" ({report.resources.runtime})" if report.resources.runtime else ""
         names[(version_in(report.release) or "unknown") + runtime].append(name)
-    listed = "; ".join(f"{version} on {', '.join(servers)}" for version, servers in sorted(names.items()))
-    return f" Version{'s' * (len(names) > 1)}: {listed}."
+    versions = "; ".join(f"{version} on {', '.join(servers)}" for version, servers in sorted(names.items()))
+    return f" Version{'s' * (len(names) > 1)}: {versions}."
 
 
 def _latest_backup_report(status: ClusterStatus) -> ServerReport:
@@ -132,11 +139,16 @@ def _backup_summary(status: ClusterStatus) -> str:
     report = _latest_backup_report(status)
     if not report.backup_oldest_ms:
         return ""
-    text, space = f" The backup reaches back to {format_time(report.backup_oldest_ms)}.", report.backup_space
+    text = f" The backup reaches back to {format_time(report.backup_oldest_ms)}."
+    space = report.backup_space
     if space.limit_bytes:
         subject = "Its current objects use" if space.keeps_deleted else "It takes"
         text += f" {subject} {format_size(space.size_bytes)} of its limit of {format_size(space.limit_bytes)}"
-        text += f", which has shortened its retention to {_age_of(report)}." if space.is_shortened else "."
+        text += (
+            f", which has shortened its retention to {_retention_text(report)}."
+            if space.is_shortened
+            else "."
+        )
     if space.keeps_deleted:
         text += (
             " The bucket is versioned, and also keeps deleted objects until a lifecycle rule expires them."
@@ -144,31 +156,33 @@ def _backup_summary(status: ClusterStatus) -> str:
     return text
 
 
-def _age_of(report: ServerReport) -> str:
+def _retention_text(report: ServerReport) -> str:
     """Return how far back a restore can go, rounded down."""
     age_s = max(0, now_ms() - report.backup_oldest_ms) // 1000
     unit_s = next((unit_s for unit_s in (86_400, 3600, 60) if age_s >= 2 * unit_s), 1)
     return format_duration(age_s - age_s % unit_s or 1)
 
 
-def _plaintext(status: ClusterStatus) -> str:
+def _plaintext_summary(status: ClusterStatus) -> str:
     """Return a sentence about --plaintext-networks, if it is used. That is a choice, and not a problem."""
-    allowed = {
+    networks_by_server = {
         name: report.plaintext_networks for name, report in status.servers() if report.plaintext_networks
     }
-    networks = dict.fromkeys(network for listed in allowed.values() for network in listed)
+    networks = dict.fromkeys(
+        network for own_networks in networks_by_server.values() for network in own_networks
+    )
     # Without the noun, a member with the default name would read "by default".
-    servers = f"the server{'s' * (len(allowed) > 1)} {', '.join(allowed)}"
-    return f" Plaintext is allowed on {', '.join(networks)}, by {servers}." if allowed else ""
+    servers = f"the server{'s' * (len(networks_by_server) > 1)} {', '.join(networks_by_server)}"
+    return f" Plaintext is allowed on {', '.join(networks)}, by {servers}." if networks_by_server else ""
 
 
-def _endpoints(status: ClusterStatus) -> Iterator[Problem]:
+def _endpoint_problems(status: ClusterStatus) -> Iterator[Problem]:
     """Yield a problem for each endpoint that failed, unless it belongs to a member or a switched-off machine.
     Those are reported separately."""
     urls = [url for member in status.members for url in member.client_urls]
-    covered = {parse_endpoint(url) for url in (*urls, *status.switched_off.values()) if url}
+    reported_separately = {parse_endpoint(url) for url in (*urls, *status.switched_off.values()) if url}
     for endpoint, failure in sorted(status.failures.items()):
-        if parse_endpoint(endpoint) in covered:
+        if parse_endpoint(endpoint) in reported_separately:
             continue
         if condition := health_condition_in(failure):
             yield Problem(endpoint, f"{condition}, so it is not serving clients", _CHECK_FAILING_MEMBER)
@@ -182,14 +196,14 @@ def _is_expiry(failure: KeyValueError) -> bool:
     return "expired" in root_cause(failure.as_status()).details
 
 
-def _silent_siblings(status: ClusterStatus) -> Iterator[Problem]:
+def _silent_sibling_problems(status: ClusterStatus) -> Iterator[Problem]:
     for endpoint, report in sorted(status.proxies.items()):
         for address in report.silent_siblings:
             remedy = "if this persists, restart that proxyd, and check its log and the machine's load"
             yield Problem(f"proxy {endpoint} ({address})", "is running, but does not answer", remedy)
 
 
-def _mixed_clusters(status: ClusterStatus) -> Iterator[Problem]:
+def _mixed_cluster_problems(status: ClusterStatus) -> Iterator[Problem]:
     """If the servers have different cluster ids and the nodes agree on one, yield a problem for each server
     with another id. If the nodes disagree too, yield one problem that lists the servers of each cluster."""
     names: defaultdict[int, list[str]] = defaultdict(list)
@@ -217,8 +231,9 @@ def _mixed_clusters(status: ClusterStatus) -> Iterator[Problem]:
         yield Problem("cluster", f"the servers belong to different clusters ({groups})", _STOP_FOREIGN_SERVER)
 
 
-def _quorum(status: ClusterStatus, quorum: Quorum) -> Iterator[Problem]:
-    voters, tolerated = len(quorum.voters), quorum.tolerated
+def _quorum_problems(status: ClusterStatus, quorum: Quorum) -> Iterator[Problem]:
+    voters = len(quorum.voters)
+    tolerated = quorum.tolerated
     if not status.nodes:
         yield _NO_NODE
     elif not quorum.has_leader:
@@ -243,11 +258,13 @@ def _how_to_start(status: ClusterStatus, name: str) -> str:
     return "start it" if status.is_run_by_hand else f"on {name}, run `sudo systemctl start raftd@{name}`"
 
 
-def _member(status: ClusterStatus, member: TableMember, view: NodeReport) -> Iterator[Problem]:
-    name, report, leader = status.name_of(member.id), status.nodes.get(member.id), status.leader
-    behind = view.entries_behind.get(member.id)
+def _member_problems(status: ClusterStatus, member: TableMember, view: NodeReport) -> Iterator[Problem]:
+    name = status.name_of(member.id)
+    report = status.nodes.get(member.id)
+    leader = status.leader
+    entries_behind = view.entries_behind.get(member.id)
     if report is None and status.is_foreign(name):
-        return  # `_outsiders` reports it
+        return  # `_outsider_problems` reports it
     if name in status.switched_off:
         return
     if not member.name:
@@ -275,7 +292,7 @@ def _member(status: ClusterStatus, member: TableMember, view: NodeReport) -> Ite
         remedy = f"check the network path from this machine to its client port, {ports}, and its certificate"
         yield Problem(name, "is replicating, but does not answer clients", remedy)
     elif report is None:
-        yield _silent(status, name)
+        yield _silent_member_problem(status, name)
     elif status.has_hung_disk(member.id):
         problem = f"has a hung disk: a sync has been running for {report.node.syncing_ms // 1000} s"
         yield Problem(name, problem, "check its disk; if it has failed, replace the machine")
@@ -285,14 +302,16 @@ def _member(status: ClusterStatus, member: TableMember, view: NodeReport) -> Ite
         yield Problem(name, status.health_condition_of(member.id), _CHECK_FAILING_MEMBER)
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
-    elif behind is not None and behind >= LAGGING_ENTRIES:
+    elif entries_behind is not None and entries_behind >= LAGGING_ENTRIES:
         yield Problem(
-            name, f"is {behind} entries behind", "wait; if this persists, check its disk, CPU and network"
+            name,
+            f"is {entries_behind} entries behind",
+            "wait; if this persists, check its disk, CPU and network",
         )
     elif unreachable := [
         status.name_of(peer)
         for peer in report.node.disconnected
-        if _follows(status, peer) and not has_broken_path(status, member.id, peer)
+        if _is_following(status, peer) and not has_broken_path(status, member.id, peer)
     ]:
         yield Problem(
             name, f"cannot reach {', '.join(unreachable)}", "check the network between their peer ports"
@@ -305,7 +324,7 @@ def _member(status: ClusterStatus, member: TableMember, view: NodeReport) -> Ite
         yield Problem(name, problem, 'list all members, or set initial-cluster-state = "existing"')
 
 
-def _silent(status: ClusterStatus, name: str) -> Problem:
+def _silent_member_problem(status: ClusterStatus, name: str) -> Problem:
     """Return the problem of a member that neither replicates nor answers clients."""
     if any(map(_is_expiry, _failures_of(status, name))):
         return Problem(name, "is running, but a certificate has expired", _RENEW_EXPIRED)
@@ -315,12 +334,13 @@ def _silent(status: ClusterStatus, name: str) -> Problem:
             "running"
         )
         return Problem(name, "does not answer, or is waiting for other nodes", remedy)
-    if status.absent().get(name) != 0 and name in status.running:
+    is_waiting_to_join = status.absent().get(name) == 0  # a node without data has the cluster id 0
+    if not is_waiting_to_join and name in status.running:
         return Problem(name, "is running, but does not answer", "check its ports and its log")
-    if status.absent().get(name) != 0 and _is_dropped(status, name):
+    if not is_waiting_to_join and _drops_connections(status, name):
         remedy = "start its machine, or allow its ports in the security group or firewall"
         return Problem(name, "does not answer, and does not refuse connections either", remedy)
-    if status.absent().get(name) != 0:
+    if not is_waiting_to_join:
         remedy = (
             f'{_how_to_start(status, name)}; if it does not stay up, see "Main process exited" in the runbook'
         )
@@ -339,7 +359,7 @@ def _silent(status: ClusterStatus, name: str) -> Problem:
     )
 
 
-def _is_dropped(status: ClusterStatus, name: str) -> bool:
+def _drops_connections(status: ClusterStatus, name: str) -> bool:
     """True if connections to the member's client port are lost, whereas a stopped node's would be refused."""
     return any(failure.reason is Reason.CONNECTION_DROPPED for failure in _failures_of(status, name))
 
@@ -351,7 +371,7 @@ def _failures_of(status: ClusterStatus, name: str) -> list[KeyValueError]:
     return [failure for url, failure in status.failures.items() if parse_endpoint(url) in urls]
 
 
-def _outsiders(status: ClusterStatus) -> Iterator[Problem]:
+def _outsider_problems(status: ClusterStatus) -> Iterator[Problem]:
     """Yield the nodes that should be members, but belong to another cluster or wait to be added."""
     members = {status.name_of(member.id) for member in status.members}
     for name, cluster_id in sorted(status.absent().items()):
@@ -362,7 +382,7 @@ def _outsiders(status: ClusterStatus) -> Iterator[Problem]:
             yield Problem(name, "has no data and is waiting to join, but is not a member", remedy)
 
 
-def _contradictions(status: ClusterStatus) -> Iterator[Problem]:
+def _contradiction_problems(status: ClusterStatus) -> Iterator[Problem]:
     remedy = (
         'stop the member that is running twice, or from an older copy of its data; see "served apart" in '
         "the runbook"
@@ -385,13 +405,15 @@ def _contradictions(status: ClusterStatus) -> Iterator[Problem]:
             )
 
 
-def _declaration(status: ClusterStatus, view: NodeReport) -> Iterator[Problem]:
+def _declaration_problems(status: ClusterStatus, view: NodeReport) -> Iterator[Problem]:
     members = [MemberState(member.id, member.name, tuple(member.peer_urls)) for member in status.members]
     present = {member.name_among(view.declared): member for member in members}
     differences = [f"{name} is not declared" for name in sorted(present) if name not in view.declared]
     for name, url in sorted(view.declared.items()):
-        if name not in present or not present[name].is_at(url):
-            differences.append(f"{name} is not {f'at {url}' if name in present else 'a member'}")
+        if name not in present:
+            differences.append(f"{name} is not a member")
+        elif not present[name].is_at(url):
+            differences.append(f"{name} is not at {url}")
     if view.declared and differences:
         problem = f"differs from its declaration: {', '.join(differences)}"
         remedy = (
@@ -404,13 +426,13 @@ def _declaration(status: ClusterStatus, view: NodeReport) -> Iterator[Problem]:
         yield Problem("cluster", problem, remedy)
 
 
-def _follows(status: ClusterStatus, member_id: int) -> bool:
+def _is_following(status: ClusterStatus, member_id: int) -> bool:
     """True if the member answers, and is not reported as cut off from the leader."""
     report = status.nodes.get(member_id)
     return report is not None and bool(report.table.leader or status.leader is None)
 
 
-def _alarms(status: ClusterStatus) -> Iterator[Problem]:
+def _alarm_problems(status: ClusterStatus) -> Iterator[Problem]:
     for member_id, alarm in status.alarms():
         name = status.name_of(member_id) if member_id else "cluster"
         if alarm == rpc_pb2.CORRUPT:
@@ -427,7 +449,7 @@ def _alarms(status: ClusterStatus) -> Iterator[Problem]:
             yield Problem(name, "has a NOSPACE alarm, so puts are rejected", remedy)
 
 
-def _timing(name: str, report: ServerReport) -> Iterator[Problem]:
+def _timing_problems(name: str, report: ServerReport) -> Iterator[Problem]:
     node = report.node
     if node.sync_us > SLOW_SYNC_US:
         problem = f"has a slow disk: syncs take up to {node.sync_us // 1000} ms"
@@ -446,31 +468,32 @@ def _timing(name: str, report: ServerReport) -> Iterator[Problem]:
         )
 
 
-def _space(name: str, node: NodeReport) -> Iterator[Problem]:
+def _space_problems(name: str, node: NodeReport) -> Iterator[Problem]:
     remedy = "delete keys, shorten --auto-compaction-retention, or enlarge its disk or quota"
-    left, growth = node.headroom_bytes, node.growth_bytes_per_day
-    if left <= 0:
-        return  # `_alarms` reports it
-    if node.used_bytes > NEARLY_FULL_SHARE * (node.used_bytes + left):
-        yield Problem(name, f"has only {left // MIB} MiB left for data", remedy)
+    headroom_bytes, daily_growth_bytes = node.headroom_bytes, node.growth_bytes_per_day
+    if headroom_bytes <= 0:
+        return  # `_alarm_problems` reports it
+    if node.used_bytes > NEARLY_FULL_SHARE * (node.used_bytes + headroom_bytes):
+        yield Problem(name, f"has only {headroom_bytes // MIB} MiB left for data", remedy)
     elif node.missing_for_copy_bytes:
         lacking = f"needs {node.missing_for_copy_bytes // MIB + 1} MiB more disk space"
         yield Problem(name, f"{lacking} for a backup, or for a snapshot to a new member", remedy)
-    elif left < FULL_WITHIN_DAYS * growth and not node.compacts_when_short:
+    elif headroom_bytes < FULL_WITHIN_DAYS * daily_growth_bytes and not node.compacts_when_short:
         yield Problem(
             name,
-            f"is growing by {growth // MIB} MiB a day, and will be full in {left / growth:.1f} days",
+            f"is growing by {daily_growth_bytes // MIB} MiB a day, and will be full in "
+            f"{headroom_bytes / daily_growth_bytes:.1f} days",
             remedy,
         )
 
 
-def _failing_tasks(name: str, report: ServerReport) -> Iterator[Problem]:
+def _task_problems(name: str, report: ServerReport) -> Iterator[Problem]:
     for task, error in sorted(report.failing_tasks.items()):
         remedy = 'search its log for "unexpected error", and report the traceback as a bug'
         yield Problem(name, f"its background task {task} keeps failing with {error}", remedy)
 
 
-def _event_loop(name: str, report: ServerReport) -> Iterator[Problem]:
+def _event_loop_problems(name: str, report: ServerReport) -> Iterator[Problem]:
     if report.untested_trio:
         problem = (
             f"is running without the fast event loop, which was not tested with Trio {report.untested_trio}"
@@ -478,19 +501,17 @@ def _event_loop(name: str, report: ServerReport) -> Iterator[Problem]:
         yield Problem(name, problem, "install the Trio version named in its startup log, and restart it")
 
 
-def _certificates(name: str, report: ServerReport) -> Iterator[Problem]:
+def _certificate_problems(name: str, report: ServerReport) -> Iterator[Problem]:
     for warning, kind in zip(report.warnings, report.warning_kinds, strict=False):
         yield Problem(name, warning, _CERTIFICATE_REMEDIES.get(kind, _RENEW))
 
 
-def _revocation_lists(status: ClusterStatus) -> Iterator[Problem]:
+def _revocation_list_problems(status: ClusterStatus) -> Iterator[Problem]:
     """Yield a problem for each server whose revocation list is older than one that another server or the
     caller has from the same CA."""
     newest: dict[bytes, tuple[int, int]] = {}
-    for other in (
-        *status.own_lists,
-        *(version for _, report in status.servers() for version in report.revocation_lists),
-    ):
+    server_lists = [version for _, report in status.servers() for version in report.revocation_lists]
+    for other in (*status.own_lists, *server_lists):
         newest[other.issuer] = max(newest.get(other.issuer, (0, 0)), (other.issued_s, other.entries))
     for name, report in status.servers():
         if any(
@@ -501,23 +522,25 @@ def _revocation_lists(status: ClusterStatus) -> Iterator[Problem]:
             yield Problem(name, problem, ("run ", DELIVER, ", or copy the .crl files to it"))
 
 
-def _releases(status: ClusterStatus) -> Iterator[Problem]:
+def _release_problems(status: ClusterStatus) -> Iterator[Problem]:
     names: defaultdict[str, list[str]] = defaultdict(list)
     for name, report in status.servers():
         names[report.release or "an earlier one"].append(name)
     if len(names) > 1 or not all(report.release for _, report in status.servers()):
-        listed = "; ".join(f"{release} on {', '.join(servers)}" for release, servers in sorted(names.items()))
+        releases = "; ".join(
+            f"{release} on {', '.join(servers)}" for release, servers in sorted(names.items())
+        )
         problem = (
             "runs different releases" if len(names) > 1 else "runs a release that cannot be fully checked"
         )
         yield Problem(
             "cluster",
-            f"{problem} ({listed})",
+            f"{problem} ({releases})",
             "install one release everywhere, and restart the servers one at a time",
         )
 
 
-def _backup(status: ClusterStatus) -> Iterator[Problem]:
+def _backup_problems(status: ClusterStatus) -> Iterator[Problem]:
     reports = [report for _, report in status.servers() if report.HasField("backup_age_ms")]
     # Ignore outdated reports. A server to which the uploader no longer reports, such as a former leader,
     # would not know that the backup has been lost since.
@@ -536,10 +559,10 @@ def _backup(status: ClusterStatus) -> Iterator[Problem]:
         yield Problem("backup", "is lost or damaged, and has not been replaced yet", _READ_UPLOADERS_LOG)
     elif min(ages_ms) > BACKUP_AGE_MAX_MS:
         yield Problem("backup", f"is {min(ages_ms) // 60_000} minutes old", _READ_UPLOADERS_LOG)
-    yield from _backup_space(_latest_backup_report(status))
+    yield from _backup_space_problems(_latest_backup_report(status))
 
 
-def _backup_space(report: ServerReport) -> Iterator[Problem]:
+def _backup_space_problems(report: ServerReport) -> Iterator[Problem]:
     space = report.backup_space
     problems = ["has paused for lack of space"] if space.is_paused else []
     remedy = f"free up space or inodes in the location that its log names; {_READ_UPLOADERS_LOG}"

@@ -45,7 +45,8 @@ def rebuild(
     source = Machine(host, Role.CLIENT, (), ssh_destination(destinations.get(host, host), (), user))
     directory.parent.mkdir(parents=True, exist_ok=True)
     with logins(key, say) as connections, TemporaryDirectory(dir=directory.resolve().parent) as scratch:
-        (draft := Path(scratch, "certs")).mkdir(mode=0o700)
+        draft = Path(scratch, "certs")
+        draft.mkdir(mode=0o700)
         file = _fetch_cas(source, connections, draft, say)
         if _runs_plain_python(source, connections):
             (draft / PURE_FILE).touch()
@@ -82,9 +83,9 @@ def _fetch_cas(
         manifest = Manifest.parse(connections.to(source).call(claim.read, name="")["manifest"])
     except Refused as refused:
         raise InvalidSetup(f"{source.name}: {refused}") from None
-    where = manifest.settings.get("renew-on")
-    if REGISTER_FILE not in files or not where:
-        remedy = f"they are on {where}" if where else "only the --renew-on machine does"
+    renewing_machine = manifest.settings.get("renew-on")
+    if REGISTER_FILE not in files or not renewing_machine:
+        remedy = f"they are on {renewing_machine}" if renewing_machine else "only the --renew-on machine does"
         raise InvalidSetup(f"{source.name} does not have the CA keys and cluster.toml; {remedy}")
     try:
         register = json.loads(files[REGISTER_FILE])
@@ -97,10 +98,9 @@ def _fetch_cas(
             _write(draft, str(Path(name).with_name(HOST_KEYS_FILE)), re.sub(r"(?m)^\S+ ", "", text))
         else:
             _write(draft, name, text)
-    file = _described(manifest, DescriptionFile(draft, register["cluster"]))
-    if unknown := [
-        holder.name for holder in file.description().holders if holder.name not in register["holders"]
-    ]:
+    file = _fill_description(manifest, DescriptionFile(draft, register["cluster"]))
+    holders = file.description().holders
+    if unknown := [holder.name for holder in holders if holder.name not in register["holders"]]:
         say(
             f"Warning: {source.name} has no record of the current certificates of {', '.join(unknown)}, so "
             "they can only be revoked by replacing the CAs."
@@ -119,7 +119,7 @@ def _runs_plain_python(source: Machine, connections: Logins) -> bool:
     return release is not None and release["kept"] != releases.PACKAGE and not release["is_compiled"]
 
 
-def _described(manifest: Manifest, file: DescriptionFile) -> DescriptionFile:
+def _fill_description(manifest: Manifest, file: DescriptionFile) -> DescriptionFile:
     """Fill in a description from a manifest."""
     for name, listed in manifest.holders.items():
         file.add(
@@ -134,13 +134,11 @@ def _fetch_folder(machine: Machine, identity: str, connections: Logins, folder: 
     """Copy a machine's delivered files into `folder`, after checking its identity. Raises Refused."""
     if not machine.ssh:
         raise Refused("it has no SSH address")
-    if (found := connections.to(machine).call(claim.read, name=machine.name)["identity"]) != identity:
-        raise Refused(f"the machine at {machine.ssh} is {found or 'new'}")
-    for name, text in (
-        connections.to(machine)
-        .call(claim.read_files, directory="/etc/raftd", patterns=_MACHINE_FILES)
-        .items()
-    ):
+    actual_identity = connections.to(machine).call(claim.read, name=machine.name)["identity"]
+    if actual_identity != identity:
+        raise Refused(f"the machine at {machine.ssh} is {actual_identity or 'new'}")
+    files = connections.to(machine).call(claim.read_files, directory="/etc/raftd", patterns=_MACHINE_FILES)
+    for name, text in files.items():
         _write(folder, name.removeprefix("tls/").removeprefix("delivered/"), text)
 
 

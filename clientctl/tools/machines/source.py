@@ -36,7 +36,8 @@ def files_of(checkout: Path) -> list[Path]:
 
 def pack(checkout: Path) -> Source:
     """Pack a checkout's source files into a gzipped tar archive. Raises OSError."""
-    digest, packed = hashlib.sha256(), io.BytesIO()
+    digest = hashlib.sha256()
+    packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz", compresslevel=6) as archive:
         for path in files_of(checkout):
             content = path.read_bytes()

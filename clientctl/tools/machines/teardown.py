@@ -55,33 +55,33 @@ def plan_teardown(
         )
     steps = [
         Step(phase, name, text, is_final=True)
-        for name, found in inventories.items()
-        for phase, text in _steps(found, deletes)
+        for name, inventory in inventories.items()
+        for phase, text in _steps_for(inventory, deletes)
     ]
     return Plan(sorted(steps, key=lambda step: step.phase.value), list(failures.items()), frozenset(failures))
 
 
-def _steps(found: Inventory, deletes: Deletions) -> Iterator[tuple[Phase, str]]:
-    if found["has_renewal"]:
+def _steps_for(inventory: Inventory, deletes: Deletions) -> Iterator[tuple[Phase, str]]:
+    if inventory["has_renewal"]:
         yield Phase.END_RENEWAL, "stop renewing certificates, and delete the keys used for that"
-    if BACKUP_UNIT in found["services"]:
+    if BACKUP_UNIT in inventory["services"]:
         yield Phase.STOP_BACKUP, f"stop {BACKUP_UNIT}"
-    if servers := _servers(found):
+    if servers := _server_units(inventory):
         yield Phase.STOP, f"stop {', '.join(servers)}"
-    if found["has_programs"]:
+    if inventory["has_programs"]:
         yield Phase.UNINSTALL, "uninstall raftd"
-    if found["data"] and deletes.data:
-        yield Phase.DELETE_DATA, f"delete the data in {', '.join(found['data'])}"
-    if found["backup"] and deletes.backup:
-        yield Phase.DELETE_BACKUP, f"delete the backup in {found['backup'][0].rpartition('/')[0]}"
-    if found["settings"]:
+    if inventory["data"] and deletes.data:
+        yield Phase.DELETE_DATA, f"delete the data in {', '.join(inventory['data'])}"
+    if inventory["backup"] and deletes.backup:
+        yield Phase.DELETE_BACKUP, f"delete the backup in {inventory['backup'][0].rpartition('/')[0]}"
+    if inventory["settings"]:
         yield Phase.DELETE_SETTINGS, "delete its keys and settings"
-    if (deletes.data or not found["data"]) and (deletes.backup or not found["backup"]):
+    if (deletes.data or not inventory["data"]) and (deletes.backup or not inventory["backup"]):
         yield Phase.RELEASE, "release it for other clusters"
 
 
-def _servers(found: Inventory) -> list[str]:
-    return [unit for unit in found["services"] if unit != BACKUP_UNIT]
+def _server_units(inventory: Inventory) -> list[str]:
+    return [unit for unit in inventory["services"] if unit != BACKUP_UNIT]
 
 
 class Teardown:
@@ -96,7 +96,9 @@ class Teardown:
         progress: Callable[[str], None],
         deletes: Deletions,
     ) -> None:
-        self._folders, self._logins, self._deletes = folders, logins, deletes
+        self._folders = folders
+        self._logins = logins
+        self._deletions = deletes
         self._description = description = folders.in_service()
         self._machines = [*description.machines, *(machine for machine in folders.revoked() if machine.ssh)]
         progress("checking the machines")
@@ -126,7 +128,7 @@ class Teardown:
             outcome.summary = "nothing to remove"
         nodes = {node.name for node in self._description.of(Role.NODE)}
         if (
-            self._deletes.data
+            self._deletions.data
             and nodes & self._inventories.keys()
             and nodes.isdisjoint(self.outcomes.dropped)
         ):
@@ -134,13 +136,16 @@ class Teardown:
 
     def leftovers(self) -> Iterator[str]:
         """Yield a line for each place that still has something of the cluster."""
-        for machine in (machine for machine in self._machines if machine.name not in self.plan.excluded):
+        for machine in self._machines:
+            if machine.name in self.plan.excluded:
+                continue
             with self.outcomes.catching(machine.name):
-                left = self._logins.to(machine).call(removal.leftovers, backup=self._backup_on(machine))
-                yield f"{machine.name}: {', '.join(left)}"
+                leftovers = self._logins.to(machine).call(removal.leftovers, backup=self._backup_on(machine))
+                yield f"{machine.name}: {', '.join(leftovers)}"
         yield from (f"{name}: everything" for name in sorted(self.plan.excluded))
-        for machine in (machine for machine in self._folders.revoked() if not machine.ssh):
-            yield f"{machine.name}: what remained at {machine.hosts[0]} when it was retired"
+        for machine in self._folders.revoked():
+            if not machine.ssh:
+                yield f"{machine.name}: what remained at {machine.hosts[0]} when it was retired"
         urls = {
             self._description.backup,
             *(backup_url(inventory["backup_settings"]) for inventory in self._inventories.values()),
@@ -170,24 +175,24 @@ class Teardown:
         return url if url.startswith("/") and machine.name == self._description.backup_on else ""
 
     def _run(self, phase: Phase, machine: Machine) -> None:
-        found = self._inventories[machine.name]
+        inventory = self._inventories[machine.name]
         calls: dict[Phase, tuple[Callable[..., None], dict[str, Any], str]] = {
             Phase.END_RENEWAL: (removal.end_renewal, {}, "stopped renewing certificates"),
             Phase.STOP_BACKUP: (removal.stop, {"services": [BACKUP_UNIT]}, f"stopped {BACKUP_UNIT}"),
             Phase.STOP: (
                 removal.stop,
-                {"services": _servers(found)},
-                f"stopped {', '.join(_servers(found))}",
+                {"services": _server_units(inventory)},
+                f"stopped {', '.join(_server_units(inventory))}",
             ),
             Phase.UNINSTALL: (removal.uninstall, {}, "uninstalled raftd"),
-            Phase.DELETE_DATA: (removal.delete, {"paths": found["data"]}, "deleted its data"),
-            Phase.DELETE_BACKUP: (removal.delete, {"paths": found["backup"]}, "deleted the backup"),
+            Phase.DELETE_DATA: (removal.delete, {"paths": inventory["data"]}, "deleted its data"),
+            Phase.DELETE_BACKUP: (removal.delete, {"paths": inventory["backup"]}, "deleted the backup"),
             Phase.DELETE_SETTINGS: (
                 removal.delete,
-                {"paths": found["settings"]},
+                {"paths": inventory["settings"]},
                 "deleted its keys and settings",
             ),
-            Phase.RELEASE: (removal.delete, {"paths": found["claim"]}, "released"),
+            Phase.RELEASE: (removal.delete, {"paths": inventory["claim"]}, "released"),
         }
         function, arguments, change = calls[phase]
         with self.outcomes.catching(machine.name):

@@ -90,9 +90,11 @@ class ClusterStatus(Reports):
         yield from sorted(
             ((self.name_of(member), report) for member, report in self.nodes.items()), key=_by_name
         )
-        for endpoint, answering in sorted(self.proxies.items(), key=_by_name):
-            for report in sorted([answering, *answering.siblings], key=lambda report: report.listen_address):
-                which = f" ({report.listen_address})" if answering.siblings else ""
+        for endpoint, proxy_report in sorted(self.proxies.items(), key=_by_name):
+            for report in sorted(
+                [proxy_report, *proxy_report.siblings], key=lambda report: report.listen_address
+            ):
+                which = f" ({report.listen_address})" if proxy_report.siblings else ""
                 yield f"proxy {endpoint}{which}", report
 
 
@@ -107,15 +109,15 @@ async def fetch_cluster_status(
     """Ask the endpoints, and then the members on which none of them has reported. If that finds no leader,
     ask at the `others` addresses too. The nodes report the times of `revisions`. Without
     `waits_for_down_servers`, it does not wait for a server that is down, and records no failure for it."""
-    found = ClusterStatus(request=ReportRequest(revisions=revisions, probes_paths=probes_paths))
-    await _ask_all(client, client.endpoints, found, waits_for_down_servers)
-    unheard = found.unheard_urls()
-    await _ask_all(client, unheard, found, waits_for_down_servers)
-    if found.leader is None:
+    status = ClusterStatus(request=ReportRequest(revisions=revisions, probes_paths=probes_paths))
+    await _ask_all(client, client.endpoints, status, waits_for_down_servers)
+    unheard_urls = status.unheard_urls()
+    await _ask_all(client, unheard_urls, status, waits_for_down_servers)
+    if status.leader is None:
         await _ask_all(
-            client, [other for other in others if other not in unheard], found, waits_for_down_servers
+            client, [other for other in others if other not in unheard_urls], status, waits_for_down_servers
         )
-    return found
+    return status
 
 
 def is_handshake_failure(failure: KeyValueError) -> bool:
@@ -123,10 +125,10 @@ def is_handshake_failure(failure: KeyValueError) -> bool:
     return errors.root_cause(failure.as_status()).reason is Reason.CONNECTION_FAILED
 
 
-async def ask_again(client: Administration, found: ClusterStatus) -> None:
+async def ask_again(client: Administration, status: ClusterStatus) -> None:
     """Retry the endpoints whose handshake has failed. Behind a balancer, the first connection may have
     reached a hung proxyd. The next may reach another proxyd of that machine, which reports the hung one."""
-    failures = found.failures
+    failures = status.failures
     silent = [
         url
         for url in dict.fromkeys(client.endpoints)
@@ -134,16 +136,15 @@ async def ask_again(client: Administration, found: ClusterStatus) -> None:
     ]
     for endpoint in silent:
         del failures[endpoint]
-    await _ask_all(client, silent, found)
+    await _ask_all(client, silent, status)
 
 
 async def revision_times(client: Administration, revisions: Sequence[int]) -> dict[int, int]:
     """Return when a node first saw each revision, in seconds since 1970, for the revisions that some node
     still remembers."""
     times_s: dict[int, int] = {}
-    for report in (
-        await fetch_cluster_status(client, revisions=revisions, waits_for_down_servers=False)
-    ).nodes.values():
+    status = await fetch_cluster_status(client, revisions=revisions, waits_for_down_servers=False)
+    for report in status.nodes.values():
         for revision, time_s in report.node.revision_times_s.items():
             times_s[revision] = min(time_s, times_s.get(revision, time_s))
     return times_s
@@ -152,31 +153,31 @@ async def revision_times(client: Administration, revisions: Sequence[int]) -> di
 async def _ask_all(
     client: Administration,
     endpoints: Sequence[str],
-    found: ClusterStatus,
+    status: ClusterStatus,
     waits_for_down_servers: bool = True,
 ) -> None:
     async def ask(endpoint: str) -> None:
         if waits_for_down_servers or not await client.race.is_down(endpoint):
-            await _ask(client, endpoint, found)
+            await _ask(client, endpoint, status)
 
     async with trio.open_nursery() as nursery:
         for endpoint in endpoints:
             nursery.start_soon(ask, endpoint)
 
 
-async def _ask(client: Administration, endpoint: str, found: ClusterStatus) -> None:
+async def _ask(client: Administration, endpoint: str, status: ClusterStatus) -> None:
     try:
         method = LEADER_TABLE["Report"]
-        reply = await client.call_once(method, found.request, endpoint=endpoint, timeout=REPORT_TIMEOUT_S)
-        found.add(endpoint, reply.servers)
+        reply = await client.call_once(method, status.request, endpoint=endpoint, timeout=REPORT_TIMEOUT_S)
+        status.add(endpoint, reply.servers)
     except KeyValueError as error:
         if error.code == errors.UNIMPLEMENTED:
             error = NotDone(errors.UNIMPLEMENTED, "it is not a raftd or proxyd server")
-        found.failures[endpoint] = error
+        status.failures[endpoint] = error
         if isinstance(error, ForeignServer):
-            found.foreign_urls.add(endpoint)
+            status.foreign_urls.add(endpoint)
     except ValueError as error:
-        found.failures[endpoint] = NotDone(errors.INVALID_ARGUMENT, str(error))
+        status.failures[endpoint] = NotDone(errors.INVALID_ARGUMENT, str(error))
 
 
 def _by_name(pair: tuple[str, ServerReport]) -> str:

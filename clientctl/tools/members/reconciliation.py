@@ -55,39 +55,42 @@ class Superseded(Blocked):
 async def observe(client: Administration, others: Sequence[str] = ()) -> ClusterState:
     """Return the cluster's state as its leader knows it. `others` are asked if the endpoints lead to no
     leader. Raises Blocked."""
-    found = await fetch_cluster_status(client, others)
-    if found.foreign_urls or len({report.table.cluster_id for report in found.nodes.values()} - {0}) > 1:
+    status = await fetch_cluster_status(client, others)
+    if status.foreign_urls or len({report.table.cluster_id for report in status.nodes.values()} - {0}) > 1:
         raise Blocked("the nodes belong to different clusters; run `clientctl doctor`")
-    if (leader := found.leader) is None:
+    if (leader := status.leader) is None:
         raise Blocked("no leader is responding; run `clientctl doctor`")
     leader_id = leader.table.member_id
-    endpoint = found.sources[leader_id]
+    endpoint = status.sources[leader_id]
     request = rpc_pb2.MemberListRequest(linearizable=True, with_declaration=True)
     try:
-        listed = await client.call_once(CLUSTER["MemberList"], request, endpoint=endpoint)
+        member_list = await client.call_once(CLUSTER["MemberList"], request, endpoint=endpoint)
     except KeyValueError as error:
         raise Blocked(f"cannot list the members: {error.text}") from None
-    behind = {**leader.node.entries_behind, leader_id: 0}
-    following = {member for member, report in found.nodes.items() if report.table.leader == leader_id}
-    working = {member for member in following if not found.has_hung_disk(member)}
-    alarmed = {alarm.member_id for report in found.nodes.values() for alarm in report.table.alarms.raised}
-    expected = {member.id: member.expected_name for member in found.members}
+    entries_behind = {**leader.node.entries_behind, leader_id: 0}
+    following_ids = {member for member, report in status.nodes.items() if report.table.leader == leader_id}
+    working_ids = {member for member in following_ids if not status.has_hung_disk(member)}
+    alarmed_ids = {
+        alarm.member_id for report in status.nodes.values() for alarm in report.table.alarms.raised
+    }
+    expected_names = {member.id: member.expected_name for member in status.members}
     members = [
         MemberState(
             member.ID,
             member.name,
             tuple(member.peerURLs),
             is_voter=not member.isLearner,
-            is_in_contact=member.ID in behind or member.ID in following,
-            is_healthy=member.ID in working and behind.get(member.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
-            has_alarm=member.ID in alarmed,
-            expected_name=expected.get(member.ID, ""),
-            client_urls=tuple(urls_to_cluster(member.clientURLs, listed.header.cluster_id)),
+            is_in_contact=member.ID in entries_behind or member.ID in following_ids,
+            is_healthy=member.ID in working_ids
+            and entries_behind.get(member.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
+            has_alarm=member.ID in alarmed_ids,
+            expected_name=expected_names.get(member.ID, ""),
+            client_urls=tuple(urls_to_cluster(member.clientURLs, member_list.header.cluster_id)),
         )
-        for member in listed.members
+        for member in member_list.members
     ]
-    declaration = listed.declaration if listed.HasField("declaration") else None
-    return ClusterState(members, found.name_of(leader_id), endpoint, declaration)
+    declaration = member_list.declaration if member_list.HasField("declaration") else None
+    return ClusterState(members, status.name_of(leader_id), endpoint, declaration)
 
 
 async def until_healthy(
@@ -149,7 +152,7 @@ async def reconcile(
     there is nothing to remove, that needs no leader.
     """
     began_at = trio.current_time()
-    if only_remove and await _has_only(client, declared):
+    if only_remove and await _has_only_declared_nodes(client, declared):
         return
     applier = _Applier(client, dict(declared), retired, only_remove, before, after, began_at)
     blocker = await applier.advance()
@@ -174,21 +177,21 @@ class _Applier:
     began_at: float
     _generation: int = 0
     """The generation under which the cluster has recorded this call's declaration; 0 until it is recorded."""
-    _addresses: Sequence[str] = ()
+    _client_urls: Sequence[str] = ()
     """The client URLs of the members that were last seen. They are needed because the members at the client's
     endpoints may be removed."""
-    _previous: Step | None = None
-    _begun: set[Step] = field(default_factory=set)
+    _previous_step: Step | None = None
+    _begun_steps: set[Step] = field(default_factory=set)
 
     async def advance(self) -> str:
         """Look at the cluster, and take a step if one is due. Return a message that says what remains to be
         done, or an empty string if the members match. Raises Blocked."""
-        previous, self._previous = self._previous, None
+        previous, self._previous_step = self._previous_step, None
         try:
-            state = await observe(self.client, self._addresses)
+            state = await observe(self.client, self._client_urls)
         except Blocked as blocked:
             return str(blocked)
-        self._addresses = [url for member in state.members for url in member.client_urls[:1]]
+        self._client_urls = [url for member in state.members for url in member.client_urls[:1]]
         must_declare = state.declaration is not None and not self._is_recorded(state.declaration)
         if self.retired is None:
             check_names(state, self.declared)
@@ -200,18 +203,18 @@ class _Applier:
             return failure
         if step is None:
             return ""
-        self._previous = step
+        self._previous_step = step
         # A new leader has not heard from everybody yet, so a step must hold for two observations.
-        if step == previous and (failure := await self._take(step, state.endpoint)):
+        if step == previous and (failure := await self._take_step(step, state.endpoint)):
             return failure
         return f"still {step}; run `clientctl doctor`"
 
-    def _is_recorded(self, present: rpc_pb2.MemberDeclaration) -> bool:
+    def _is_recorded(self, declaration: rpc_pb2.MemberDeclaration) -> bool:
         """True if the cluster has the members that this call has declared. Raises Superseded."""
-        if self._generation and dict(present.members) == self.declared:
-            self._generation = present.generation
-        elif 0 < self._generation < present.generation:
-            raise Superseded(present)
+        if self._generation and dict(declaration.members) == self.declared:
+            self._generation = declaration.generation
+        elif 0 < self._generation < declaration.generation:
+            raise Superseded(declaration)
         else:
             self._generation = 0
         return self._generation > 0
@@ -219,8 +222,11 @@ class _Applier:
     async def _declare(self, state: ClusterState) -> str:
         """Record the declaration. Return the reason for a failure, or an empty string. Raises Blocked."""
         assert state.declaration is not None
-        replaced, age_ms = state.declaration.generation, int((trio.current_time() - self.began_at) * 1000)
-        declaration = rpc_pb2.MemberDeclaration(generation=replaced, members=self.declared, age_ms=age_ms)
+        replaced_generation = state.declaration.generation
+        age_ms = int((trio.current_time() - self.began_at) * 1000)
+        declaration = rpc_pb2.MemberDeclaration(
+            generation=replaced_generation, members=self.declared, age_ms=age_ms
+        )
         request = rpc_pb2.MemberUpdateRequest(declaration=declaration)
         try:
             reply = await self.client.call_once(CLUSTER["MemberUpdate"], request, endpoint=state.endpoint)
@@ -233,21 +239,23 @@ class _Applier:
         self._generation = reply.declaration.generation
         return ""
 
-    async def _take(self, step: Step, endpoint: str) -> str:
+    async def _take_step(self, step: Step, endpoint: str) -> str:
         """Ask the cluster for the step's change, if it has one. Return the reason for a failure, or an empty
         string. Raises Blocked."""
-        if step not in self._begun and self.before is not None:
+        if step not in self._begun_steps and self.before is not None:
             await self.before(step)
-        self._begun.add(step)
+        self._begun_steps.add(step)
         request: rpc_pb2.MemberAddRequest | rpc_pb2.MemberPromoteRequest | rpc_pb2.MemberRemoveRequest
         match step.action:
             case Action.ADD:
                 method = "MemberAdd"
                 request = rpc_pb2.MemberAddRequest(peerURLs=[self.declared[step.name]], name=step.name)
             case Action.PROMOTE:
-                method, request = "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=step.member_id)
+                method = "MemberPromote"
+                request = rpc_pb2.MemberPromoteRequest(ID=step.member_id)
             case Action.REMOVE:
-                method, request = "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=step.member_id)
+                method = "MemberRemove"
+                request = rpc_pb2.MemberRemoveRequest(ID=step.member_id)
             case _:
                 return ""
         request.generation = self._generation
@@ -262,8 +270,8 @@ class _Applier:
         return ""
 
 
-async def _has_only(client: Administration, declared: Mapping[str, str]) -> bool:
+async def _has_only_declared_nodes(client: Administration, declared: Mapping[str, str]) -> bool:
     """True if there is no leader to ask, and the other servers know of no undeclared node."""
-    found = await fetch_cluster_status(client)
-    names = {member.name for member in found.members if member.name}
-    return found.leader is None and bool(names) and names <= declared.keys()
+    status = await fetch_cluster_status(client)
+    names = {member.name for member in status.members if member.name}
+    return status.leader is None and bool(names) and names <= declared.keys()

@@ -107,10 +107,10 @@ def next_step(
     """
     if not 0 < len(declared) <= MEMBERS_MAX:
         raise Blocked(f"a cluster needs at least one member, and can have at most {MEMBERS_MAX}")
-    known = {**declared, **{name: url for name, url in (retired or {}).items() if name not in declared}}
-    difference = _difference(state, declared, known)
+    known_urls = {**declared, **{name: url for name, url in (retired or {}).items() if name not in declared}}
+    difference = _compare_members(state, declared, known_urls)
     for name, member in difference.surplus.items():
-        if retired is not None and name not in known and member.expected_name not in known:
+        if retired is not None and name not in known_urls and member.expected_name not in known_urls:
             remedy = f"add it, or run `sudo clientctl member remove {name}` on a node"
             raise Blocked(f"member {name} is unknown; {remedy}")
     return next(filter(None, (rule(difference) for rule in _RULES)), None)
@@ -119,11 +119,11 @@ def next_step(
 def next_removal(state: ClusterState, declared: Mapping[str, str]) -> Step | None:
     """Return the next step towards a cluster that has only `declared` members, or None if all its members are
     declared."""
-    difference = _difference(state, declared, declared)
+    difference = _compare_members(state, declared, declared)
     if not difference.kept:
         raise Blocked("none of the listed nodes is a member; add one before you remove the others")
-    kept = {name: member.peer_urls[0] for name, member in difference.kept.items()}
-    return next_step(state, kept) if difference.surplus else None
+    kept_urls = {name: member.peer_urls[0] for name, member in difference.kept.items()}
+    return next_step(state, kept_urls) if difference.surplus else None
 
 
 def check_names(state: ClusterState, declared: Mapping[str, str]) -> None:
@@ -131,19 +131,22 @@ def check_names(state: ClusterState, declared: Mapping[str, str]) -> None:
     could then only return under the same name."""
     for member in state.members:
         if member.name and member.name not in declared and member.is_in_contact:
-            for name in (name for name, url in declared.items() if member.is_at(url)):
-                raise Blocked(
-                    f"member {member.name} is running at the URL of {name}; correct the name, or stop that "
-                    "node to have it replaced"
-                )
+            for name, url in declared.items():
+                if member.is_at(url):
+                    raise Blocked(
+                        f"member {member.name} is running at the URL of {name}; correct the name, or stop "
+                        "that node to have it replaced"
+                    )
 
 
-def _difference(state: ClusterState, declared: Mapping[str, str], known: Mapping[str, str]) -> _Difference:
+def _compare_members(
+    state: ClusterState, declared: Mapping[str, str], known: Mapping[str, str]
+) -> _Difference:
     """Compare the members with the declared ones. A member that has not joined has no name yet, so it gets
     the name that `known` has for its URL, unless another member has that name."""
-    joined = {member.name for member in state.members}
-    awaited = {name: url for name, url in known.items() if name not in joined}
-    members = {member.name_among(awaited): member for member in state.members}
+    joined_names = {member.name for member in state.members}
+    awaited_urls = {name: url for name, url in known.items() if name not in joined_names}
+    members = {member.name_among(awaited_urls): member for member in state.members}
     surplus = sorted(members.keys() - declared.keys(), key=lambda name: (name == state.leader, name))
     kept = {name: members[name] for name in declared if name in members}
     return _Difference(declared, kept, {name: members[name] for name in surplus})
@@ -166,6 +169,7 @@ def _move(difference: _Difference) -> Step | None:
     movers = [name for name, holder in holders.items() if holder != name and holder not in difference.surplus]
     if not movers:
         return None
+    # Prefer a member whose new address is free, and among those an unhealthy one.
     name = min(movers, key=lambda name: (bool(holders[name]), kept[name].is_healthy))
     unhealthy = [
         other
@@ -179,7 +183,7 @@ def _promote(difference: _Difference) -> Step | None:
     """Promote a declared learner before the next member is added."""
     for name, member in difference.kept.items():
         if not member.is_voter:
-            return _wait_for(name, member) or Step(Action.PROMOTE, name, member.id)
+            return _wait_step_for(name, member) or Step(Action.PROMOTE, name, member.id)
     return None
 
 
@@ -199,13 +203,15 @@ def _remove_working(difference: _Difference) -> Step | None:
     surplus = difference.surplus
     if not surplus:
         return None
-    needed = set(map(difference.holder_of, difference.declared.values()))
-    name = min(surplus, key=lambda name: (_wait_for(name, surplus[name]) is None, name not in needed))
-    waits = (_wait_for(other, member) for other, member in difference.kept.items())
+    url_holders = set(map(difference.holder_of, difference.declared.values()))
+    name = min(
+        surplus, key=lambda name: (_wait_step_for(name, surplus[name]) is None, name not in url_holders)
+    )
+    waits = (_wait_step_for(other, member) for other, member in difference.kept.items())
     return next(filter(None, waits), Step(Action.REMOVE, name, surplus[name].id))
 
 
-def _wait_for(name: str, member: MemberState) -> Step | None:
+def _wait_step_for(name: str, member: MemberState) -> Step | None:
     """Return a step that waits for the member to become healthy or for its alarm to clear, or None if no wait
     is needed."""
     if not member.is_healthy:

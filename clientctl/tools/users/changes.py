@@ -102,38 +102,39 @@ def below(prefix: str) -> tuple[bytes, bytes]:
     return key_range(prefix, None, prefix=True, from_key=False)
 
 
-def changes_for(declared: Sequence[User], found: Accounts) -> list[Change]:
-    changes = [change for user in declared if (change := _change_for(user, found))]
-    begun = (name for name, intent in found.pending.items() if intent.action is Action.CREATE)
-    undeclared = {*found.records, *begun} - {ROOT, *(user.name for user in declared)}
+def changes_for(declared: Sequence[User], accounts: Accounts) -> list[Change]:
+    changes = [change for user in declared if (change := _change_for(user, accounts))]
+    being_created = (name for name, intent in accounts.pending.items() if intent.action is Action.CREATE)
+    undeclared = {*accounts.records, *being_created} - {ROOT, *(user.name for user in declared)}
     return changes + [Change(Action.DELETE, User(name), withdraws=True) for name in sorted(undeclared)]
 
 
-def _change_for(user: User, found: Accounts) -> Change | None:
-    name, intent = user.name, found.intent(user.name)
-    if intent.action is Action.CREATE or not (name in found.users or name in found.records):
-        is_shared = not user.is_admin and name in found.roles and intent.action is not Action.CREATE
+def _change_for(user: User, accounts: Accounts) -> Change | None:
+    name = user.name
+    intent = accounts.intent(user.name)
+    if intent.action is Action.CREATE or not (name in accounts.users or name in accounts.records):
+        is_shared = not user.is_admin and name in accounts.roles and intent.action is not Action.CREATE
         details = f", with everything that the existing role {name} permits" if is_shared else ""
-        return Change(Action.CREATE, user, _access(user) + details, widens=user.is_admin or is_shared)
-    if name not in found.records:  # made by hand, or by a release without records
-        roles = ", ".join(found.roles_of.get(name, ())) or "none"
+        return Change(Action.CREATE, user, _access_text(user) + details, widens=user.is_admin or is_shared)
+    if name not in accounts.records:  # made by hand, or by a release without records
+        roles = ", ".join(accounts.roles_of.get(name, ())) or "none"
         return Change(Action.ADOPT, user, f", which already exists, leaving it unchanged (roles: {roles})")
-    before = found.records[name]
-    if user.record == before and name not in found.pending:
+    before = accounts.records[name]
+    if user.record == before and name not in accounts.pending:
         return None
     withdraws = not intent.keys <= user.record.keys() or any(
         user.record.get(keys) not in (access, "readwrite") for keys, access in before.items()
     )
-    return Change(Action.UPDATE, user, f", now{_access(user)}", withdraws, widens=user.is_admin)
+    return Change(Action.UPDATE, user, f", now{_access_text(user)}", withdraws, widens=user.is_admin)
 
 
-def deleted_by_hand(declared: Sequence[User], found: Accounts) -> Iterator[str]:
+def deleted_by_hand(declared: Sequence[User], accounts: Accounts) -> Iterator[str]:
     """Say which declared users stay absent, and how to get them back."""
     for name in (user.name for user in declared):
         if (
-            name in found.records
-            and name not in found.users
-            and found.intent(name).action is not Action.CREATE
+            name in accounts.records
+            and name not in accounts.users
+            and accounts.intent(name).action is not Action.CREATE
         ):
             yield (
                 f"the user {name} was deleted by hand, and will not be recreated; to have it created again, "
@@ -141,7 +142,7 @@ def deleted_by_hand(declared: Sequence[User], found: Accounts) -> Iterator[str]:
             )
 
 
-def _access(user: User) -> str:
+def _access_text(user: User) -> str:
     if user.is_admin:
         return " with the root role"
     parts = [

@@ -73,10 +73,13 @@ async def _read_intents(client: Administration, roles: Set[str]) -> dict[str, In
     pending: dict[str, Intent] = {}
     for marker, implied in _MARKERS.items():
         for name in _names_after(marker, roles):
-            known, keys = pending.get(name, Intent()), (await permissions_of(client, marker + name)).keys()
-            actions = {known.action, implied, *(_ACTIONS[key] for key in keys if key in _ACTIONS)}
+            earlier = pending.get(name, Intent())
+            keys = (await permissions_of(client, marker + name)).keys()
+            actions = {earlier.action, implied, *(_ACTIONS[key] for key in keys if key in _ACTIONS)}
             action = next(candidate for candidate in Action if candidate in actions)
-            pending[name] = Intent(action, known.keys | keys - _ACTIONS.keys(), [*known.roles, marker + name])
+            pending[name] = Intent(
+                action, earlier.keys | keys - _ACTIONS.keys(), [*earlier.roles, marker + name]
+            )
     return pending
 
 
@@ -87,10 +90,10 @@ def _names_after(prefix: str, roles: Set[str]) -> list[str]:
 async def permissions_of(client: Administration, role: str) -> Permissions:
     """Return a role's permissions: "read", "write" or "readwrite" for each range of keys. Raises
     KeyValueError."""
-    found = (await client.call_auth("RoleGet", role=role)).perm
+    permissions = (await client.call_auth("RoleGet", role=role)).perm
     return {
         (permission.key, permission.range_end): Permission.Type.Name(permission.permType).lower()
-        for permission in found
+        for permission in permissions
     }
 
 
@@ -105,17 +108,17 @@ async def reconcile_users(
     """Make the changes that `allows` accepts, and `report` each. Raises Blocked."""
 
     async def attempt() -> None:
-        found = await read_accounts(client, declared)
-        if not found.is_enabled:
-            await _prepare_root(client, found, report)
-        for change in filter(allows, changes_for(declared, found)):
-            await _apply_change(client, change, found)
+        accounts = await read_accounts(client, declared)
+        if not accounts.is_enabled:
+            await _prepare_root(client, accounts, report)
+        for change in filter(allows, changes_for(declared, accounts)):
+            await _apply_change(client, change, accounts)
             report(change.text_when_done)
-        if not found.is_enabled:
-            await _change(client, "AuthEnable")
+        if not accounts.is_enabled:
+            await _ensure_change(client, "AuthEnable")
             report("enabled authentication")
-        if not found.is_enabled or ROOT in found.pending:
-            await _finish(client, ROOT, found)
+        if not accounts.is_enabled or ROOT in accounts.pending:
+            await _delete_intents(client, ROOT, accounts)
 
     await through_outages(attempt, timeout_s)
 
@@ -139,66 +142,69 @@ def as_messages(permissions: Permissions) -> list[Permission]:
     ]
 
 
-async def _prepare_root(client: Administration, found: Accounts, report: Callable[[str], None]) -> None:
-    await _change(client, "RoleAdd", name=PENDING + ROOT)
-    await _add(client, User(ROOT, is_admin=True))
-    if ROOT not in found.users:
+async def _prepare_root(client: Administration, accounts: Accounts, report: Callable[[str], None]) -> None:
+    await _ensure_change(client, "RoleAdd", name=PENDING + ROOT)
+    await _add_user(client, User(ROOT, is_admin=True))
+    if ROOT not in accounts.users:
         report(f"created the user {ROOT}")
 
 
-async def _apply_change(client: Administration, change: Change, found: Accounts) -> None:
+async def _apply_change(client: Administration, change: Change, accounts: Accounts) -> None:
     user, name = change.user, change.user.name
-    before, uncertain = found.records.get(name, {}), found.intent(name).keys
-    if found.intent(name).action is Action.ADOPT:
-        await _change(client, "RoleDelete", role=RECORD + name)
+    old_permissions = accounts.records.get(name, {})
+    uncertain_ranges = accounts.intent(name).keys
+    if accounts.intent(name).action is Action.ADOPT:
+        await _ensure_change(client, "RoleDelete", role=RECORD + name)
     if change.action is Action.DELETE:
-        await _delete(client, name, found)
+        await _delete_user(client, name, accounts)
     else:
         intent = {keys: "read" for keys, action in _ACTIONS.items() if action is change.action}
-        intent |= {} if change.action is Action.ADOPT else _gained(before, user.record)
-        await _change(client, "RoleAdd", name=PENDING + name)
-        await _update(client, PENDING + name, {}, intent)
         if change.action is not Action.ADOPT:
-            await _grant(client, change, found)
-        await _change(client, "RoleAdd", name=RECORD + name)
-        await _update(client, RECORD + name, before, user.record, uncertain)
-    await _finish(client, name, found)
+            intent |= _gained_permissions(old_permissions, user.record)
+        await _ensure_change(client, "RoleAdd", name=PENDING + name)
+        await _update_permissions(client, PENDING + name, before={}, after=intent)
+        if change.action is not Action.ADOPT:
+            await _grant(client, change, accounts)
+        await _ensure_change(client, "RoleAdd", name=RECORD + name)
+        await _update_permissions(client, RECORD + name, old_permissions, user.record, uncertain_ranges)
+    await _delete_intents(client, name, accounts)
 
 
-async def _finish(client: Administration, name: str, found: Accounts) -> None:
-    for role in dict.fromkeys((*found.intent(name).roles, PENDING + name)):
-        await _change(client, "RoleDelete", role=role)
+async def _delete_intents(client: Administration, name: str, accounts: Accounts) -> None:
+    for role in dict.fromkeys((*accounts.intent(name).roles, PENDING + name)):
+        await _ensure_change(client, "RoleDelete", role=role)
 
 
-async def _delete(client: Administration, name: str, found: Accounts) -> None:
-    await _change(client, "UserDelete", name=name)
-    if name in found.roles and not await _is_held(client, name):
-        await _change(client, "RoleDelete", role=name)
-    await _change(client, "RoleDelete", role=RECORD + name)
+async def _delete_user(client: Administration, name: str, accounts: Accounts) -> None:
+    await _ensure_change(client, "UserDelete", name=name)
+    if name in accounts.roles and not await _is_role_in_use(client, name):
+        await _ensure_change(client, "RoleDelete", role=name)
+    await _ensure_change(client, "RoleDelete", role=RECORD + name)
 
 
-async def _grant(client: Administration, change: Change, found: Accounts) -> None:
+async def _grant(client: Administration, change: Change, accounts: Accounts) -> None:
     """Create or update a user."""
     user, name = change.user, change.user.name
-    before, uncertain = found.records.get(name, {}), found.intent(name).keys
-    was_admin = AS_ADMIN in before or AS_ADMIN in uncertain
-    if change.action is Action.CREATE or (name in found.users and (user.is_admin or was_admin)):
-        await _add(client, user)
+    old_permissions = accounts.records.get(name, {})
+    uncertain_ranges = accounts.intent(name).keys
+    was_admin = AS_ADMIN in old_permissions or AS_ADMIN in uncertain_ranges
+    if change.action is Action.CREATE or (name in accounts.users and (user.is_admin or was_admin)):
+        await _add_user(client, user)
         if was_admin and not user.is_admin:
-            await _change(client, "UserRevokeRole", name=name, role=ROOT)
-    if name in found.roles:  # a role that somebody has deleted is not recreated
-        await _update(client, name, before, user.permissions, uncertain)
+            await _ensure_change(client, "UserRevokeRole", name=name, role=ROOT)
+    if name in accounts.roles:  # a role that somebody has deleted is not recreated
+        await _update_permissions(client, name, old_permissions, user.permissions, uncertain_ranges)
 
 
-async def _add(client: Administration, user: User) -> None:
-    await _change(client, "RoleAdd", name=user.role)
-    await _update(client, user.role, {}, user.permissions)
+async def _add_user(client: Administration, user: User) -> None:
+    await _ensure_change(client, "RoleAdd", name=user.role)
+    await _update_permissions(client, user.role, before={}, after=user.permissions)
     options = {"no_password": not user.password}
-    await _change(client, "UserAdd", name=user.name, password=user.password, options=options)
-    await _change(client, "UserGrantRole", user=user.name, role=user.role)
+    await _ensure_change(client, "UserAdd", name=user.name, password=user.password, options=options)
+    await _ensure_change(client, "UserGrantRole", user=user.name, role=user.role)
 
 
-async def _update(
+async def _update_permissions(
     client: Administration,
     role: str,
     before: Permissions,
@@ -209,27 +215,27 @@ async def _update(
     the `uncertain` key ranges, so these are always granted or revoked. Grants come before revocations, so
     that a narrowed prefix stays accessible throughout."""
     certain = {keys: access for keys, access in before.items() if keys not in uncertain}
-    for permission in as_messages(_gained(certain, after)):
-        await _change(client, "RoleGrantPermission", name=role, perm=permission)
+    for permission in as_messages(_gained_permissions(certain, after)):
+        await _ensure_change(client, "RoleGrantPermission", name=role, perm=permission)
     for key, end in sorted((before.keys() | uncertain) - after.keys()):
-        await _change(client, "RoleRevokePermission", role=role, key=key, range_end=end)
+        await _ensure_change(client, "RoleRevokePermission", role=role, key=key, range_end=end)
 
 
-def _gained(before: Permissions, after: Permissions) -> Permissions:
+def _gained_permissions(before: Permissions, after: Permissions) -> Permissions:
     return {keys: access for keys, access in after.items() if before.get(keys) != access}
 
 
-async def _is_held(client: Administration, role: str) -> bool:
+async def _is_role_in_use(client: Administration, role: str) -> bool:
     for name in (await client.call_auth("UserList")).users:
         if role in (await client.call_auth("UserGet", name=name)).roles:
             return True
     return False
 
 
-async def _change(client: Administration, method: str, **fields: object) -> None:
+async def _ensure_change(client: Administration, method: str, **fields: object) -> None:
     """Make a change, unless an earlier run has made it."""
     try:
         await client.call_auth(method, **fields)
     except KeyValueError as error:
-        if not any(known.matches(error) for known in _ALREADY_DONE_ERRORS.get(method, ())):
+        if not any(done_error.matches(error) for done_error in _ALREADY_DONE_ERRORS.get(method, ())):
             raise

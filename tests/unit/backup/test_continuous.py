@@ -315,7 +315,7 @@ async def test_a_restored_cluster_is_recognised_despite_a_damaged_old_snapshot(c
 
 
 async def test_a_stopped_uploader_stores_what_it_has_received(client, backup, monkeypatch):
-    take = Recorder._take
+    take = Recorder._buffer_events
     async with trio.open_nursery() as nursery:
 
         def take_and_stop(recorder, response):
@@ -323,7 +323,7 @@ async def test_a_stopped_uploader_stores_what_it_has_received(client, backup, mo
             if response.events:
                 nursery.cancel_scope.cancel()
 
-        monkeypatch.setattr(Recorder, "_take", take_and_stop)
+        monkeypatch.setattr(Recorder, "_buffer_events", take_and_stop)
         nursery.start_soon(backup.uploader(client, interval_s=1000).run)
         await until_reported(backup.status, lambda: backup.status.complete_ms)
         await client.put("last", "write")

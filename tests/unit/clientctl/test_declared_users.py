@@ -25,7 +25,7 @@ from tests.support.archives import unpack
 from tests.support.programs import TESTS
 from tests.support.waiting import BOUND_S
 
-change = reconciliation._change
+change = reconciliation._ensure_change
 
 
 def user(name, **access_by_prefix):
@@ -80,7 +80,7 @@ async def access(client):
 
 async def by_hand(client, name, role, prefix):
     await change(client, "RoleAdd", name=role)
-    await reconciliation._update(client, role, {}, {below(prefix): "read"})
+    await reconciliation._update_permissions(client, role, {}, {below(prefix): "read"})
     await change(client, "UserAdd", name=name, options={"no_password": True})
     await change(client, "UserGrantRole", user=name, role=role)
 
@@ -203,7 +203,7 @@ async def test_the_next_run_finishes_one_that_ended_at_any_call(root, monkeypatc
                 await change(client, method, **fields)
 
             with monkeypatch.context() as patch, suppress(Interrupted):
-                patch.setattr(reconciliation, "_change", interrupted)
+                patch.setattr(reconciliation, "_ensure_change", interrupted)
                 await declare(root, *declared)
             is_complete &= next(changes) <= last
             found = await read_accounts(root, declared)
@@ -232,7 +232,7 @@ async def test_an_interrupted_adoption_grants_nothing(root, monkeypatch, declare
             await change(client, method, **fields)
 
         with monkeypatch.context() as patch, suppress(Interrupted):
-            patch.setattr(reconciliation, "_change", interrupted)
+            patch.setattr(reconciliation, "_ensure_change", interrupted)
             await declare(root, declared)
         await declare(root, declared)
         assert await access(root) == {"alice": {"read own/"}}, last
@@ -253,7 +253,7 @@ async def test_a_rollback_withdraws_what_an_interrupted_run_has_granted(root, mo
     for earlier in ([], [APP]):
         await declare(root, *earlier)
         with monkeypatch.context() as patch, pytest.raises(Interrupted):  # noqa: PT012 (it patches)
-            patch.setattr(reconciliation, "_change", interrupted)
+            patch.setattr(reconciliation, "_ensure_change", interrupted)
             await declare(root, user("app", secret="read", app="readwrite"))
         await declare(root, APP)
         assert await access(root) == {"app": {"readwrite app/"}}
@@ -282,7 +282,7 @@ async def test_a_change_that_0_3_0_has_begun_is_finished(root, markers, result):
     await by_hand(root, "app", "app", "x/")
     for role, permissions in {**markers, "creating/root": {}}.items():
         await change(root, "RoleAdd", name=role)
-        await reconciliation._update(root, role, {}, permissions)
+        await reconciliation._update_permissions(root, role, {}, permissions)
     assert (await read_accounts(root, [APP])).was_never_enabled
     await declare(root, APP)
     assert await access(root) == {"app": result}
@@ -338,7 +338,7 @@ async def test_a_rollback_withdraws_the_role_root_of_an_interrupted_run(root, mo
 
     await declare(root, APP)
     with monkeypatch.context() as patch, pytest.raises(Interrupted):  # noqa: PT012 (it patches)
-        patch.setattr(reconciliation, "_change", interrupted)
+        patch.setattr(reconciliation, "_ensure_change", interrupted)
         await declare(root, User("app", is_admin=True))
     await declare(root, APP)
     assert await access(root) == {"app": {"readwrite app/"}}

@@ -11,7 +11,7 @@ import trio
 
 from clientctl import Client
 from clientctl.tools.doctor.broken_paths import fetch_status_with_paths
-from clientctl.tools.doctor.cluster import _silent_siblings
+from clientctl.tools.doctor.cluster import _silent_sibling_problems
 from clientctl.tools.members.cluster_status import fetch_cluster_status
 from proxyd.siblings import spreading
 from proxyd.siblings.directory import Siblings
@@ -77,7 +77,7 @@ async def test_the_cluster_status_has_each_sibling_and_tells_the_hung_from_the_g
 
             found = await until(with_sibling)
     assert {f"proxy {first} ({first})", f"proxy {first} ({second})"} <= dict(found.servers()).keys()
-    assert [problem.subject for problem in _silent_siblings(found)] == [f"proxy {first} (hung:1)"]
+    assert [problem.subject for problem in _silent_sibling_problems(found)] == [f"proxy {first} (hung:1)"]
 
 
 @pytest.mark.needs("nginx")

@@ -133,9 +133,9 @@ class _Import:
     def __init__(self, settings: Settings, prune: bytes | None, *, overwrites: bool) -> None:
         self._settings = settings
         self._pruning = Pruning(prune, self._is_in_file) if prune else None
-        self._left_out: set[bytes] = set()
+        self._left_out_keys: set[bytes] = set()
         self._overwrites = overwrites
-        self._count = 0
+        self._record_count = 0
         self.tally = Tally()
         self._has_begun_putting = False
 
@@ -147,9 +147,9 @@ class _Import:
                 raise BadFile(f"{place_of(record, format)}: the key is empty")
             is_prefix_used |= self._pruning is not None and key.startswith(self._pruning.prefix)
             if record.ttl is None:
-                self._left_out.add(key)
+                self._left_out_keys.add(key)
             elif self._scratch.add(key, _TTL_AND_NUMBER.pack(record.ttl, record.number) + record.value):
-                self._count += 1
+                self._record_count += 1
             else:
                 raise BadFile(
                     f"{place_of(record, format)}: the key {quoted(record.key[:200])} appears more than once"
@@ -159,21 +159,23 @@ class _Import:
                 f"the file has no key under {quoted(self._pruning.prefix)}, so --prune would delete them "
                 "all; check --prefix, or use `del --prefix`"
             )
-        if leased := len(self._left_out):
-            say(f"Keys left out: {leased:,}, because they had a lease, whose TTL is not in the file.")
+        if leased_count := len(self._left_out_keys):
+            say(f"Keys left out: {leased_count:,}, because they had a lease, whose TTL is not in the file.")
 
     def _is_in_file(self, key: bytes) -> bool:
-        return key in self._left_out or key in self._scratch
+        return key in self._left_out_keys or key in self._scratch
 
     async def compare(self, client: Client) -> int:
         """List the keys that an import would write, and return the exit status."""
-        calls, states = Calls(client), Counter[State]()
+        calls = Calls(client)
+        states = Counter[State]()
         for batch in self._batches():
-            found = await compare_all(calls, batch)
-            states.update(entry.state for entry in found)
-            if to_write := [entry for entry in found if entry.state is not State.EQUAL]:
+            comparisons = await compare_all(calls, batch)
+            states.update(entry.state for entry in comparisons)
+            if to_write := [entry for entry in comparisons if entry.state is not State.EQUAL]:
                 write_line("\n".join(f"{entry.state}\t{printable(entry.record.key)}" for entry in to_write))
-        counts, deletions = [f"{states[state]:,} {state}" for state in State], 0
+        counts = [f"{states[state]:,} {state}" for state in State]
+        deletions = 0
         if self._pruning:
             await self._pruning.begin(calls, writes=False)
             async for surplus in self._pruning.surplus(calls):
@@ -182,12 +184,13 @@ class _Import:
             counts.append(f"{deletions:,} to delete")
         say(", ".join(counts))
         self._report_spared()
-        return DONE if states[State.EQUAL] == self._count and not deletions else NEGATIVE
+        return DONE if states[State.EQUAL] == self._record_count and not deletions else NEGATIVE
 
     async def run(self, client: Client) -> int:
         """Check all records, then write them, and return the exit status."""
-        calls, overwrites = Calls(client), self._overwrites
-        largest: list[Record] = []
+        calls = Calls(client)
+        overwrites = self._overwrites
+        largest: list[Record] = []  # the largest record to write, if there is one
 
         async def check(batch: Batch) -> None:
             if to_write := await check_batch(calls, batch, overwrites=overwrites):
@@ -203,7 +206,8 @@ class _Import:
                 "Writing ", partial(write_batch, calls, self.tally, overwrites=overwrites)
             )
         created, replaced = self.tally.states[State.NEW], self.tally.states[State.DIFFERENT]
-        counts = f"{created:,} created, {replaced:,} replaced, {self._count - created - replaced:,} unchanged"
+        unchanged = self._record_count - created - replaced
+        counts = f"{created:,} created, {replaced:,} replaced, {unchanged:,} unchanged"
         if self._pruning:
             await self._pruning.run(calls)
             counts += f", {self._pruning.deleted:,} deleted"
@@ -241,7 +245,7 @@ class _Import:
             )
         if not self.has_begun_writing:
             return "nothing was changed"
-        counts = f"at least {self.tally.states.total():,} of {self._count:,} keys are in place"
+        counts = f"at least {self.tally.states.total():,} of {self._record_count:,} keys are in place"
         return f"{counts}; run the same command again to finish the import" if can_resume else counts
 
     async def _for_each_batch(self, label: str, operate: Callable[[Batch], Awaitable[None]]) -> None:
@@ -251,8 +255,9 @@ class _Import:
             if is_shown:
                 bar.update(len(batch))
 
-        bar = click.progressbar(length=self._count, label=label, file=sys.stderr)
-        with bar if (is_shown := sys.stderr is not None and sys.stderr.isatty()) else nullcontext():
+        is_shown = sys.stderr is not None and sys.stderr.isatty()
+        bar = click.progressbar(length=self._record_count, label=label, file=sys.stderr)
+        with bar if is_shown else nullcontext():
             await for_each(self._batches(), operate_and_show, BULK_CALLS_MAX)
 
     def _batches(self) -> Iterator[Batch]:
@@ -262,7 +267,9 @@ class _Import:
             size_bytes += len(key) + len(packed)
             if batch and (len(batch) == TXN_OPERATIONS or size_bytes > IMPORT_BATCH_BYTES):
                 yield batch
-                batch, size_bytes = [], len(key) + len(packed)
-            batch.append(Record(key, packed[_TTL_AND_NUMBER.size :], *_TTL_AND_NUMBER.unpack_from(packed)))
+                batch = []
+                size_bytes = len(key) + len(packed)
+            ttl, number = _TTL_AND_NUMBER.unpack_from(packed)
+            batch.append(Record(key, packed[_TTL_AND_NUMBER.size :], ttl, number))
         if batch:
             yield batch

@@ -19,7 +19,7 @@ _NOT_A_NUMBER: Final = re.compile(rb"NaN|Infinity")
 _PAIR_BYTES: Final = len(rb"\ud83d\ude00")
 _HALF_PAIR: Final = re.compile(rb"(\\u[dD][89a-fA-F]\w\w)")
 _HALF_PAIR_IN_LAST_STRING: Final = re.compile(rb'(\\u[dD][89abAB]\w\w)[^\\]*"')
-_skip: Final = msgspec.json.Decoder(msgspec.Raw).decode
+_raw_value: Final = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 class Truncated(ValueError):
@@ -38,7 +38,8 @@ class JsonStream:
         self.head = file.read(READ_BYTES)
         """The beginning of the file."""
         self._file = file
-        self._window, self._position = self.head, 0
+        self._window = self.head
+        self._position = 0
         self._has_ended = len(self.head) < READ_BYTES
 
     def peek(self) -> bytes:
@@ -86,18 +87,18 @@ class JsonStream:
                 return
 
     def _take(self, *expected: bytes) -> bytes:
-        if not (found := self.peek()):
+        if not (next_byte := self.peek()):
             raise Truncated
-        if found not in expected:
+        if next_byte not in expected:
             raise ValueError(f"expected {' or '.join(repr(token.decode()) for token in expected)}")
         self._position += 1
-        return found
+        return next_byte
 
     def _scan(self) -> tuple[int, str | None]:
         """Return where the next value ends, and None. For invalid JSON, return the position and the text of
         the error."""
         try:
-            return self._position + len(_skip(memoryview(self._window)[self._position :])), None
+            return self._position + len(_raw_value(memoryview(self._window)[self._position :])), None
         except RecursionError:
             raise ValueError("the value is nested too deeply") from None
         except msgspec.DecodeError as error:

@@ -17,11 +17,11 @@ VALUE_BYTES_MAX: Final = 16 << 20
 LEASE_TTL_S_MAX: Final = 9_000_000_000
 """The longest TTL that servers grant."""
 
-_TOO_LARGE: Final = f"a key or a value is larger than {VALUE_BYTES_MAX >> 20} MiB"
-_HEADER: Final = rb'\s*\{\s*"(cluster_id|member_id|revision|raft_term)"'
-_REPLY: Final = re.compile(rb'"header"\s*:' + _HEADER)
-_PAIRS: Final = re.compile(rb'\s*\{\s*"kvs"\s*:\s*\[')
-_RECORDS: Final = re.compile(rb'\s*(\[|\{\s*"((key|value)(_base64)?|ttl|flags|error)")')
+_TOO_LARGE_TEXT: Final = f"a key or a value is larger than {VALUE_BYTES_MAX >> 20} MiB"
+_HEADER_START: Final = rb'\s*\{\s*"(cluster_id|member_id|revision|raft_term)"'
+_REPLY_START: Final = re.compile(rb'"header"\s*:' + _HEADER_START)
+_PAIRS_START: Final = re.compile(rb'\s*\{\s*"kvs"\s*:\s*\[')
+_RECORDS_START: Final = re.compile(rb'\s*(\[|\{\s*"((key|value)(_base64)?|ttl|flags|error)")')
 _OTHER_REPLIES: Final = frozendict(deleted="del", prev_kvs="del", succeeded="txn", responses="txn")
 
 
@@ -87,25 +87,27 @@ def records_in(file: IO[bytes], format: str) -> Iterator[Record]:
     try:
         for record in _READERS[format](stream):
             if max(len(record.key), len(record.value)) > VALUE_BYTES_MAX:
-                raise ValueError(_TOO_LARGE)
+                raise ValueError(_TOO_LARGE_TEXT)
             yield record
     except ValueError as error:
         cause = f"it {NOT_UTF_8}" if isinstance(error, UnicodeError) else error
         where = "" if isinstance(error, BadFile) else f"line {stream.line}: "
-        raise BadFile(_explained(f"{where}{cause}", stream.head, format)) from None
+        raise BadFile(_explain_failure(f"{where}{cause}", stream.head, format)) from None
 
 
-def _of_records(decode: Callable[[memoryview, int], Record], stream: JsonStream) -> Iterator[Record]:
+def _read_records(decode: Callable[[memoryview, int], Record], stream: JsonStream) -> Iterator[Record]:
     is_empty = True
     while first := stream.peek():
+        # The next JSON value is either an array of records, or a single record.
         for _ in stream.items() if first == b"[" else [None]:
-            is_empty, line = False, stream.line
+            is_empty = False
+            line = stream.line
             yield decode(stream.value(), line)
     if is_empty:  # as `jq --slurp` prints an empty input
         raise BadFile("the input is empty")
 
 
-def _record(text: memoryview, line: int) -> Record:
+def _decode_record(text: memoryview, line: int) -> Record:
     entry = _decode_entry(text)
     if entry.error is not None:
         raise ValueError(entry.error)
@@ -113,18 +115,18 @@ def _record(text: memoryview, line: int) -> Record:
         raise ValueError(
             'a record with "flags" is from Consul, whose values are base64; give --format consul'
         )
-    key = _either("key", entry.key, entry.key_base64)
-    return Record(key, _either("value", entry.value, entry.value_base64), entry.ttl or 0, line)
+    key = _text_or_base64("key", entry.key, entry.key_base64)
+    return Record(key, _text_or_base64("value", entry.value, entry.value_base64), entry.ttl or 0, line)
 
 
-def _consul_record(text: memoryview, line: int) -> Record:
+def _decode_consul_record(text: memoryview, line: int) -> Record:
     entry = _decode_consul_entry(text)
     if entry.flags:
         raise ValueError("Consul's flags cannot be imported; remove them with jq 'del(.. | .flags?)'")
     return Record(entry.key.encode(), entry.value, 0, line)
 
 
-def _either(name: str, member: msgspec.Raw, data: bytes | None) -> bytes:
+def _text_or_base64(name: str, member: msgspec.Raw, data: bytes | None) -> bytes:
     is_absent = (text := bytes(member)) in (b"", b"null")  # jq prints null for a misspelt name
     if is_absent == (data is None):
         raise ValueError(f'exactly one of "{name}" and "{name}_base64" is required')
@@ -133,19 +135,25 @@ def _either(name: str, member: msgspec.Raw, data: bytes | None) -> bytes:
 
 def _bytes_of(text: bytes) -> bytes:
     """Return what a JSON value is stored as: a string's content, or else its text on one line."""
-    if len(text) - 5 * text.count(b"\\") > VALUE_BYTES_MAX + 2:  # a str may take four times its text
-        raise ValueError(_TOO_LARGE)
+    # Refuse early, because the decoded str may take four times its text. An escape such as \u0041 shrinks by
+    # at most 5 bytes, and the quotes by 2.
+    if len(text) - 5 * text.count(b"\\") > VALUE_BYTES_MAX + 2:
+        raise ValueError(_TOO_LARGE_TEXT)
     if not text.startswith(b'"'):
         return msgspec.json.format(text, indent=0).decode().encode()
     return _decode_string(text).encode()
 
 
-def _of_etcdctl(stream: JsonStream) -> Iterator[Record]:
-    number, has_values, has_revisions, summary = 0, False, False, {}
+def _read_etcdctl(stream: JsonStream) -> Iterator[Record]:
+    number = 0
+    has_values = False
+    has_revisions = False
+    summary = {}
     for name in stream.members():
         if name == "kvs":
             for _ in stream.items():
-                pair, number = _decode_pair(stream.value()), number + 1
+                pair = _decode_pair(stream.value())
+                number = number + 1
                 has_values |= bool(pair.value)
                 has_revisions |= bool(pair.mod_revision)
                 yield Record(pair.key, pair.value, 0 if pair.lease in (0, "0") else None, number)
@@ -167,10 +175,11 @@ def _of_etcdctl(stream: JsonStream) -> Iterator[Record]:
         raise BadFile("no key has a value, as with `get --keys-only`; if they are empty, use `export`")
 
 
-def _of_object(stream: JsonStream) -> Iterator[Record]:
+def _read_object(stream: JsonStream) -> Iterator[Record]:
     for name in stream.members():
-        line, text = stream.line, bytes(stream.value())
-        if name == "header" and re.match(_HEADER, text):
+        line = stream.line
+        text = bytes(stream.value())
+        if name == "header" and re.match(_HEADER_START, text):
             raise ValueError("this is the header of a server's reply")
         yield Record(name.encode(), _bytes_of(text), 0, line)
     _check_end(stream)
@@ -182,10 +191,10 @@ def _check_end(stream: JsonStream) -> None:
 
 
 _READERS: Final = frozendict[str, Callable[[JsonStream], Iterator[Record]]](
-    jsonl=partial(_of_records, _record),
-    consul=partial(_of_records, _consul_record),
-    etcdctl=_of_etcdctl,
-    object=_of_object,
+    jsonl=partial(_read_records, _decode_record),
+    consul=partial(_read_records, _decode_consul_record),
+    etcdctl=_read_etcdctl,
+    object=_read_object,
 )
 _WHEN_TO_USE: Final = frozendict(
     jsonl="if its values are plain text, give --format jsonl",
@@ -196,7 +205,7 @@ _WHEN_TO_USE: Final = frozendict(
 """A file may be valid in several formats that store different keys, so the advice says what each one does."""
 
 
-def _explained(failure: str, head: bytes, format: str) -> str:
+def _explain_failure(failure: str, head: bytes, format: str) -> str:
     """Return the message for a file that has failed, which may be of another kind than `format`."""
     head, is_whole = head.removeprefix(b"\xef\xbb\xbf"), len(head) < READ_BYTES
     if is_compressed(head):
@@ -205,17 +214,19 @@ def _explained(failure: str, head: bytes, format: str) -> str:
         return f"the file {NOT_UTF_8}"
     if head.lstrip()[:1] not in b"{[":
         return f"{failure}; no --format can read this file"
-    likely: tuple[str, ...]
-    if _RECORDS.match(head):
-        likely = ("consul",) if b'"flags"' in head else ("jsonl", "consul")
+    likely_formats: tuple[str, ...]
+    if _RECORDS_START.match(head):
+        likely_formats = ("consul",) if b'"flags"' in head else ("jsonl", "consul")
     else:
-        likely = ("etcdctl",) if _REPLY.search(head) or _PAIRS.match(head) else ("object",)
-    if format in likely or "--format" in failure:
+        likely_formats = (
+            ("etcdctl",) if _REPLY_START.search(head) or _PAIRS_START.match(head) else ("object",)
+        )
+    if format in likely_formats or "--format" in failure:
         return failure
-    problems = {other: _problem_in(head, other, is_whole=is_whole) for other in likely}
-    if advice := [_WHEN_TO_USE[other] for other in likely if not problems[other]]:
+    problems = {other: _problem_in(head, other, is_whole=is_whole) for other in likely_formats}
+    if advice := [_WHEN_TO_USE[other] for other in likely_formats if not problems[other]]:
         return "; ".join((failure, *advice))
-    return f"{failure}; --format {likely[0]} fails too: {problems[likely[0]]}"
+    return f"{failure}; --format {likely_formats[0]} fails too: {problems[likely_formats[0]]}"
 
 
 def _problem_in(head: bytes, format: str, *, is_whole: bool) -> str:

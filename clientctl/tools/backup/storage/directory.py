@@ -39,7 +39,8 @@ class Directory:
     def list(self, folder: str = "", start: str = "") -> Iterator[tuple[str, int]]:
         with self._translated_errors():
             self.check_mounted()
-            for name in [folder] if folder else filter(lambda name: name[0].isdigit(), _names_in(self.path)):
+            folders = [folder] if folder else [name for name in _names_in(self.path) if name[0].isdigit()]
+            for name in folders:
                 if file_exists(self.path / name) and (self.path / name).is_dir():
                     files = (f"{name}/{file}" for file in _names_in(self.path / name))
                     yield from ((file, _size_of(self.path / file)) for file in files if file >= start)
@@ -81,8 +82,8 @@ class Directory:
         """Raise StorageError if the directory's volume is absent."""
         path = Path(os.path.realpath(self.path))
         if mounted := _mount_points(MOUNTS):
-            known = self._volumes | mounted | _mount_points(FSTAB)
-            self._volumes = known & {path, *path.parents} - {Path("/")}
+            known_volumes = self._volumes | mounted | _mount_points(FSTAB)
+            self._volumes = known_volumes & {path, *path.parents} - {Path("/")}
             if absent := self._volumes - mounted:
                 raise StorageError(f"{self.path} belongs on {min(absent)}, which is not mounted: mount it")
 

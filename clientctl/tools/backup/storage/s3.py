@@ -71,7 +71,7 @@ class Bucket:
         # StartAfter would exclude `start` itself, so pass it without its last character, which sorts earlier.
         after = self._prefix + start[:-1] if start else ""
 
-        def rest() -> Iterator[tuple[str, int]]:
+        def list_remaining() -> Iterator[tuple[str, int]]:
             nonlocal after
             for page in self._lister.get_paginator("list_objects_v2").paginate(
                 Bucket=self._bucket,
@@ -80,11 +80,11 @@ class Bucket:
                 **({"StartAfter": after} if after else {}),
             ):
                 self._has_answered = True
-                for found in page.get("Contents", ()):
-                    after = found["Key"]
-                    yield after.removeprefix(self._prefix), found["Size"]
+                for listed_object in page.get("Contents", ()):
+                    after = listed_object["Key"]
+                    yield after.removeprefix(self._prefix), listed_object["Size"]
 
-        return self._resuming(rest)
+        return self._resume_after_errors(list_remaining)
 
     def exists(self, name: str) -> bool:
         with self._translated_errors(), _unless_absent():
@@ -95,23 +95,26 @@ class Bucket:
     def read(self, name: str) -> Iterator[bytes]:
         read_bytes = 0
 
-        def rest() -> Iterator[bytes]:
+        def read_remaining() -> Iterator[bytes]:
             nonlocal read_bytes
-            part = {"Range": f"bytes={read_bytes}-"} if read_bytes else {}
+            range_argument = {"Range": f"bytes={read_bytes}-"} if read_bytes else {}
             try:
-                reply = self._client.get_object(Bucket=self._bucket, Key=self._prefix + name, **part)
+                reply = self._client.get_object(
+                    Bucket=self._bucket, Key=self._prefix + name, **range_argument
+                )
             except self._client.exceptions.NoSuchKey:
                 raise Damaged(name, "is missing") from None
             self._has_answered = True
             offset = read_bytes if "ContentRange" in reply else 0  # a server may ignore the range
             with closing(reply["Body"]) as body:
                 for chunk in body.iter_chunks(config.CHUNK_BYTES):
-                    new, offset = chunk[read_bytes - offset :], offset + len(chunk)
-                    if new:
+                    new_bytes = chunk[read_bytes - offset :]
+                    offset = offset + len(chunk)
+                    if new_bytes:
                         read_bytes = offset
-                        yield new
+                        yield new_bytes
 
-        return self._resuming(rest)
+        return self._resume_after_errors(read_remaining)
 
     def write(self, name: str, content: IO[bytes]) -> None:
         with self._translated_errors():
@@ -123,19 +126,20 @@ class Bucket:
             reply = self._client.delete_object(Bucket=self._bucket, Key=self._prefix + name)
             self.keeps_deleted = bool(reply.get("DeleteMarker"))
 
-    def _resuming[Item](self, rest: Callable[[], Iterator[Item]]) -> Iterator[Item]:
-        """Yield from `rest`, and call it again after a transient error. boto3's own retries end within a
-        second, and do not cover a failure while the response body is read."""
+    def _resume_after_errors[Item](self, remaining_items: Callable[[], Iterator[Item]]) -> Iterator[Item]:
+        """Yield from `remaining_items`, and call it again after a transient error. boto3's own retries end
+        within a second, and do not cover a failure while the response body is read."""
         failed_at: float | None = None
         with self._translated_errors():
             while True:
                 try:
-                    for item in rest():
+                    for item in remaining_items():
                         failed_at = None
                         yield item
                     return
                 except (ClientError, *_NETWORK_ERRORS) as error:
-                    failed_at = time.monotonic() if failed_at is None else failed_at
+                    if failed_at is None:
+                        failed_at = time.monotonic()
                     waited_s = time.monotonic() - failed_at
                     if waited_s >= self._retry_s or not self._is_transient(error):
                         raise
@@ -180,8 +184,8 @@ def _open_session(endpoint: str | None) -> Any:
         # machines may have no such service.
         credentials = settings.get_credentials()
         if credentials is not None and credentials.method == "iam-role":
-            found = _REGION.match(IMDSRegionProvider(settings).provide() or "")
-            region = found[0] if found else None
+            match = _REGION.match(IMDSRegionProvider(settings).provide() or "")
+            region = match[0] if match else None
     return boto3.Session(botocore_session=settings, region_name=region)
 
 
@@ -192,12 +196,12 @@ def _system_ca_file() -> str | None:
     candidates = (paths.cafile, paths.capath and os.path.join(paths.capath, _DEBIAN_BUNDLE))
     files = {os.path.realpath(path): path for path in candidates if path and os.path.isfile(path)}
     if len(files) > 1 and os.path.isdir(_OPEN_FILES):
-        return f"{_OPEN_FILES}/{_joined(*files).fileno()}"
+        return f"{_OPEN_FILES}/{_concatenated_file(*files).fileno()}"
     return next(iter(files.values()), None)
 
 
 @cache
-def _joined(*paths: str) -> IO[bytes]:
+def _concatenated_file(*paths: str) -> IO[bytes]:
     """Return a temporary file with the contents of all these files. It has no name, so that no cleanup of the
     temporary directory can delete it while an uploader runs for months."""
     file = TemporaryFile()  # noqa: SIM115 (it stays open for as long as the process runs)

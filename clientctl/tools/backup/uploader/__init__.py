@@ -54,8 +54,9 @@ class Uploader:
         self._client = client
         self._status = status
         volume = Volume(storage) if isinstance(storage, Directory) else None
-        steady, mark_writer = SteadyClock(clock, status.say), MarkWriter(repository, volume)
-        self._context = Context(repository, policy, status, steady, mark_writer, volume=volume)
+        steady_clock = SteadyClock(clock, status.say)
+        mark_writer = MarkWriter(repository, volume)
+        self._context = Context(repository, policy, status, steady_clock, mark_writer, volume=volume)
         self._attachment = Attachment(self._context, new_timeline)
         self._limit = SizeLimit(self._context, self._attachment)
 
@@ -91,14 +92,14 @@ class Uploader:
 
     async def _follow(self, source: Source) -> None:
         """Record the source's changes, until the cluster at the endpoints may have been replaced."""
-        ended: Exception | None = None
-        while ended is None or isinstance(ended, Lost | Overtaken | Spliced):
-            needs_snapshot = isinstance(ended, Overtaken | Spliced)
+        end_error: Exception | None = None
+        while end_error is None or isinstance(end_error, Lost | Overtaken | Spliced):
+            needs_snapshot = isinstance(end_error, Overtaken | Spliced)
             await self._limit.apply_before_attaching(source)
             start = await self._attachment.attach(source, needs_snapshot=needs_snapshot)
             self._status.succeeded("resuming")
-            ended = await self._record(source, start)
-            self._status.ended(ended)
+            end_error = await self._record(source, start)
+            self._status.ended(end_error)
             await trio.sleep(min(config.PAUSE_MAX_S, self._context.policy.interval_s * config.RESUME_SHARE))
 
     async def _record(self, source: Source, start: Start) -> Exception:
@@ -111,17 +112,19 @@ class Uploader:
             try:
                 await recorder.run()
             except FAILURES as error:
-                ended = error
+                end_error = error
             nursery.cancel_scope.cancel()
-        return ended
+        return end_error
 
     async def _renew_mark(self) -> None:
         """Renew the mark periodically, even while the cluster is down. Otherwise, a restore could take the
         timeline of a copy of the cluster for the only live one."""
-        status, complete_ms = self._status, 0
+        status = self._status
+        complete_ms = 0
         while True:
             await trio.sleep(self._context.policy.audit_interval_s)
-            has_written, complete_ms = status.complete_ms not in (0, complete_ms), status.complete_ms
+            has_written = status.complete_ms not in (0, complete_ms)
+            complete_ms = status.complete_ms
             try:
                 await in_thread(self._context.mark_writer.renew, has_written, trio.current_time())
                 status.succeeded("renewing the uploader's mark")
@@ -138,12 +141,13 @@ class Uploader:
                 await status.changed.wait()
             verified_ms, failures = status.verified_ms, status.storage_failures
             if timeline := self._attachment.timeline:
-                times = context.clock.now_ms(), trio.current_time() - context.stored_at
+                time_ms = context.clock.now_ms()
+                since_stored_s = trio.current_time() - context.stored_at
                 try:
-                    left = await in_thread(
-                        delete_expired, context.repository, timeline, context.policy, *times
+                    remaining = await in_thread(
+                        delete_expired, context.repository, timeline, context.policy, time_ms, since_stored_s
                     )
-                    status.listed([left], is_complete=False)
+                    status.listed([remaining], is_complete=False)
                     status.succeeded("deleting expired objects")
                 except StorageError as error:
                     status.failed("deleting expired objects", error)

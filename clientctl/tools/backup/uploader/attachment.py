@@ -123,7 +123,7 @@ class Attachment:
         timelines = await in_thread(context.repository.timelines)
         context.status.listed(timelines, is_complete=True)
         choice = choose(
-            await self._gather(source, timelines),
+            await self._gather_evidence(source, timelines),
             is_starting=self.timeline is None,
             accepts_unrelated=self._accepts_unrelated,
             needs_snapshot=needs_snapshot,
@@ -139,7 +139,7 @@ class Attachment:
                 tip = Tip(chain.base, snapshot.last_row, snapshot.leases)
             case Begin(must_be_related):
                 async with fetch_snapshot(context, source) as snapshot:
-                    own = await self._begin(source, timelines, snapshot, must_be_related)
+                    own = await self._begin_timeline(source, timelines, snapshot, must_be_related)
                     chain = Chain(await store_snapshot(context, own.id, snapshot, ()))
                 tip = Tip(chain.base, snapshot.last_row, snapshot.leases)
             case Refuse(clone):
@@ -151,30 +151,34 @@ class Attachment:
         self.timeline, self._source, self._accepts_unrelated = own.id, source, False
         await in_thread(context.mark_writer.confirm, own.id, origin_of(source.lineage), tip.entry.revision)
         duplicates = duplicates_of(own.id, [mark for timeline in timelines for mark in timeline.marks])
-        now_ms, checks = context.clock.now_ms(), own.of_kind(VERIFIED)
+        now_ms = context.clock.now_ms()
+        checks = own.of_kind(VERIFIED)
         verified_ms = max((check.end_ms for check in checks if check.end_ms <= now_ms), default=0)
         return Start(tip, chain, own.reached, duplicates, verified_ms)
 
-    async def _gather(self, source: Source, timelines: list[Timeline]) -> Evidence:
+    async def _gather_evidence(self, source: Source, timelines: list[Timeline]) -> Evidence:
         """Examine the timelines that have the cluster's id, until one is the cluster's."""
-        context, revision = self._context, await source.revision()
+        context = self._context
+        revision = await source.revision()
         with_same_id = [timeline for timeline in timelines if timeline.id.cluster_id == source.cluster_id]
-        known = self.timeline if source is self._source else None
+        known_id = self.timeline if source is self._source else None
         is_starting = self.timeline is None
-        is_ours = partial(self._may_be_own, revision)
-        is_in_doubt, clone = False, None
-        for timeline in sorted(with_same_id, key=partial(_preference, known), reverse=True):
-            if timeline.reached <= revision:
-                is_certain = timeline.id == known or bool(source.lineage and timeline.origin)
-                found = await self._examine(source, timeline, is_certain)
-                if not found.own:
-                    is_in_doubt |= found.is_in_doubt
-                elif timeline.id == self.timeline or not await is_of_clone(context, timeline.id, is_ours):
-                    return found
-                else:
-                    clone = clone or timeline
-        if known and all(timeline.id != known for timeline in with_same_id):  # its folder has vanished
-            return Evidence(Timeline(known, ()))
+        may_be_own_mark = partial(self._may_be_own, revision)
+        is_in_doubt = False
+        clone = None
+        for timeline in sorted(with_same_id, key=partial(_preference_key, known_id), reverse=True):
+            if timeline.reached > revision:
+                continue
+            is_certain = timeline.id == known_id or bool(source.lineage and timeline.origin)
+            evidence = await self._examine(source, timeline, is_certain)
+            if not evidence.own:
+                is_in_doubt |= evidence.is_in_doubt
+            elif timeline.id == self.timeline or not await is_of_clone(context, timeline.id, may_be_own_mark):
+                return evidence
+            else:
+                clone = clone or timeline
+        if known_id and all(timeline.id != known_id for timeline in with_same_id):  # its folder has vanished
+            return Evidence(Timeline(known_id, ()))
         # A live timeline with the same id but another history belongs to a clone. A restored etcd also keeps
         # its id, so this conclusion holds only for a cluster that reports a lineage.
         if source.lineage and is_starting and not (self._accepts_unrelated or is_in_doubt or clone):
@@ -194,7 +198,7 @@ class Attachment:
         """Compare a timeline with the cluster. With `is_certain`, the timeline counts as the cluster's unless
         the comparison proves otherwise."""
         try:
-            return Evidence(timeline, await self._prove(source, timeline, is_certain))
+            return Evidence(timeline, await self._verified_tip(source, timeline, is_certain))
         except StorageError:
             raise
         except Diverged:
@@ -212,7 +216,7 @@ class Attachment:
             )
             return Evidence(is_in_doubt=True)
 
-    async def _prove(self, source: Source, timeline: Timeline, is_certain: bool) -> Tip:
+    async def _verified_tip(self, source: Source, timeline: Timeline, is_certain: bool) -> Tip:
         """Return the timeline's tip, if the cluster's history includes it. Raises Diverged if the histories
         differ, and another BackupError if they cannot be compared."""
         repository = self._context.repository
@@ -226,7 +230,7 @@ class Attachment:
             raise BackupError(f"the backup has lost the changes after revision {revision}")
         return tip
 
-    async def _begin(
+    async def _begin_timeline(
         self, source: Source, timelines: list[Timeline], snapshot: Snapshot, must_be_related: bool
     ) -> Timeline:
         """Return a new timeline. Raises OtherCluster."""
@@ -245,9 +249,11 @@ class Attachment:
         # Do not reuse the number of a timeline whose folder was removed, or its old mark would seem to
         # describe the new timeline.
         marks = await in_thread(self._context.repository.marks)
-        taken = [mark.timeline for mark in marks if not mark.is_live]
-        taken += [timeline.id for timeline in timelines] + ([self.timeline] if self.timeline else [])
-        number = 1 + max(map(attrgetter("number"), taken), default=0)
+        used_ids = [mark.timeline for mark in marks if not mark.is_live]
+        used_ids += [timeline.id for timeline in timelines]
+        if self.timeline:
+            used_ids.append(self.timeline)
+        number = 1 + max(map(attrgetter("number"), used_ids), default=0)
         return Timeline(TimelineId(number, source.cluster_id), ())
 
 
@@ -257,10 +263,11 @@ def duplicates_of(timeline: TimelineId, marks: list[Mark]) -> set[TimelineId]:
     return {other for other in live if other.cluster_id == timeline.cluster_id and other > timeline}
 
 
-def _preference(known: TimelineId | None, timeline: Timeline) -> tuple[object, ...]:
+def _preference_key(known: TimelineId | None, timeline: Timeline) -> tuple[object, ...]:
     """A sort key. Live timelines rank first, by number, so that all uploaders of a cluster agree. Next comes
     the timeline that this uploader knows, and then the one that was written last."""
-    return timeline.is_live * timeline.id.number, timeline.id == known, timeline.recency
+    live_number = timeline.id.number if timeline.is_live else 0
+    return live_number, timeline.id == known, timeline.recency
 
 
 def _read_tip(repository: Repository, timeline: Timeline) -> Tip:

@@ -24,7 +24,8 @@ class SteadyClock:
         self._last_ms = 0
 
     def now_ms(self) -> int:
-        wall_ms, monotonic_s = self._wall_ms(), trio.current_time()
+        wall_ms = self._wall_ms()
+        monotonic_s = trio.current_time()
         offset_s = wall_ms / 1000 - monotonic_s
         if self._offset_s is None or abs(offset_s - self._offset_s) <= config.CLOCK_STEP_S:
             self._offset_s, self._step = offset_s, None

@@ -20,7 +20,8 @@ async def is_of_clone(context: Context, timeline: TimelineId, is_ours: Callable[
     """True if other uploaders keep renewing their marks on the timeline, and `is_ours` accepts none of these
     marks. Waits until that is clear, or until those uploaders count as dead. Raises StorageError."""
     seen: set[Mark] = set()
-    renewals, deadline = 0, trio.current_time() + config.LIVE_S
+    renewals = 0
+    deadline = trio.current_time() + config.LIVE_S
     while (marks := await in_thread(context.mark_writer.others_on, timeline)) and not any(
         map(is_ours, marks)
     ):

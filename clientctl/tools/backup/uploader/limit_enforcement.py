@@ -35,7 +35,7 @@ class SizeLimit:
         self._lock = trio.Lock()
         self._record = Record()
         self._is_outgrown = False
-        self._objects = 0
+        self._object_count = 0
         self._due_at_bytes = math.inf
         """When `Repository.stored_bytes` reaches this value, the limit is applied without waiting for the
         interval."""
@@ -59,7 +59,7 @@ class SizeLimit:
         grows fast."""
         context = self._context
         while True:
-            intervals = 1 + self._objects // config.LISTED_PER_AUDIT
+            intervals = 1 + self._object_count // config.LISTED_PER_AUDIT
             with trio.move_on_after(intervals * context.policy.audit_interval_s):
                 await context.status.changed.wait()
                 while context.repository.stored_bytes < self._due_at_bytes:
@@ -86,37 +86,42 @@ class SizeLimit:
         """Delete what exceeds the limit, and report the result."""
         if not self._is_needed:
             return
-        context, activity = self._context, "applying the size limit"
+        context = self._context
+        activity = "applying the size limit"
         async with self._lock:
             stored_bytes, self._due_at_bytes = context.repository.stored_bytes, math.inf
             try:
-                plan, left = await in_thread(self._delete, own, context.clock.now_ms())
+                plan, remaining_timelines = await in_thread(self._delete_excess, own, context.clock.now_ms())
             except (StorageError, OSError) as error:
                 context.status.failed(activity, error)
                 return
             self._record, self._is_outgrown = plan.record, plan.has_outgrown_limit
             if plan.limit_bytes:
                 self._due_at_bytes = stored_bytes + math.ceil(plan.limit_bytes / config.LIMIT_STEP_DIVISOR)
-            self._objects = sum(len(timeline.entries) for timeline in left)
+            self._object_count = sum(len(timeline.entries) for timeline in remaining_timelines)
             # An earlier timeline keeps its last objects. If later objects have been deleted, a gap follows,
             # so that timeline is not reported as the oldest restore point.
-            reached = [timeline for timeline in left if timeline.last_ms >= plan.record.deleted_until_ms]
-            context.status.listed(reached, is_complete=True)
+            restorable = [
+                timeline
+                for timeline in remaining_timelines
+                if timeline.last_ms >= plan.record.deleted_until_ms
+            ]
+            context.status.listed(restorable, is_complete=True)
             self._report(plan)
-            for timeline in left:
+            for timeline in remaining_timelines:
                 if context.volume and timeline.id == own:
                     with suppress(StorageError, OSError):
-                        await self._warn(context.volume, timeline, plan)
+                        await self._warn_of_lack_of_space(context.volume, timeline, plan)
             context.status.succeeded(activity)
 
-    def _delete(self, own: TimelineId, now_ms: int) -> tuple[Plan, list[Timeline]]:
+    def _delete_excess(self, own: TimelineId, now_ms: int) -> tuple[Plan, list[Timeline]]:
         """Return the plan that was carried out, and what is left. Blocks."""
         repository, volume = self._context.repository, self._context.volume
-        usage, record = None, self._record
+        usage = None
+        record = self._record
         if volume:
-            usage = (
-                volume.usage()
-            )  # measure before listing, or an object that is deleted in between counts twice
+            # Measure before listing, or an object that is deleted in between counts twice.
+            usage = volume.usage()
             # Another uploader may have raised the stored limit, and a full disk may have kept this uploader
             # from storing its own. So take the higher one.
             record = max(
@@ -124,7 +129,8 @@ class SizeLimit:
             )
         timelines = repository.timelines()
         plan = plan_deletions(usage, record, timelines, own, self._context.policy, now_ms)
-        repository.delete(names := [entry.name for entry in plan.deletions])
+        names = [entry.name for entry in plan.deletions]
+        repository.delete(names)
         if volume:
             volume.write_record(plan.record)
         return plan, [timeline.without(set(names)) for timeline in timelines]
@@ -145,10 +151,11 @@ class SizeLimit:
         is_shortened = plan.record.deleted_until_ms > retained_since_ms
         status.measured(plan.size_bytes, plan.limit_bytes or 0, is_shortened=is_shortened)
 
-    async def _warn(self, volume: Volume, timeline: Timeline, plan: Plan) -> None:
+    async def _warn_of_lack_of_space(self, volume: Volume, timeline: Timeline, plan: Plan) -> None:
         """Report how much space a restore would lack. If the present limit is too high for the volume, also
         suggest one that fits."""
-        status, work_bytes = self._context.status, await in_thread(volume.work_bytes, timeline)
+        status = self._context.status
+        work_bytes = await in_thread(volume.work_bytes, timeline)
         if not (usage := await in_thread(volume.usage)):
             return
         reserve_bytes = min(config.RESERVE_BYTES_MAX, usage.total_bytes // config.RESERVE_DIVISOR)

@@ -30,10 +30,12 @@ class Maintenance:
         self._limit = limit
         self._snapshot_ms = recorder.chain.base.end_ms
         self._verified_ms = 0
+        """When the newest snapshot was last verified; 0 if it has not been yet."""
         self._bytes_at_snapshot = 0
 
     async def run(self) -> Never:
-        activity, next_snapshot_at = "taking or verifying a snapshot", 0.0
+        activity = "taking or verifying a snapshot"
+        next_snapshot_at = 0.0
         status, policy, clock = self._context.status, self._context.policy, self._context.clock
         while True:
             try:
@@ -56,12 +58,12 @@ class Maintenance:
     def _needs_snapshot(self) -> bool:
         recorder, context = self._recorder, self._context
         base = recorder.chain.base
+        bytes_since_snapshot = recorder.stored_bytes - self._bytes_at_snapshot
         return (
             recorder.chain.has_failed
             or base.auth != recorder.auth
             or has_passed(context.policy.snapshot_interval_s, self._snapshot_ms, context.clock.now_ms())
-            or recorder.stored_bytes - self._bytes_at_snapshot
-            >= max(config.SNAPSHOT_AFTER_BYTES, base.size_bytes)
+            or bytes_since_snapshot >= max(config.SNAPSHOT_AFTER_BYTES, base.size_bytes)
             or self._would_snapshot_free_space(base.size_bytes)
         )
 
@@ -81,9 +83,8 @@ class Maintenance:
         and the chain's segments take more than `changes_bytes`."""
         chain, least_bytes = self._recorder.chain, config.EARLY_SNAPSHOT_BYTES_MIN
         # The chain can be deleted only once its successor is stored and verified, so both must fit.
-        is_long = sum(segment.size_bytes for segment in chain.segments) > max(
-            chain.base.size_bytes, least_bytes
-        )
+        segments_bytes = sum(segment.size_bytes for segment in chain.segments)
+        is_long = segments_bytes > max(chain.base.size_bytes, least_bytes)
         if is_long and self._limit.is_half_taken_by([chain.base, *chain.segments]):
             return True
         return self._limit.excess_in(chain.segments) > max(changes_bytes, least_bytes)
@@ -99,15 +100,17 @@ class Maintenance:
 
     async def _verify(self, base: Entry) -> None:
         """Compare a replay from `base` with the cluster, and store the result. Raises BackupError."""
-        recorder, repository, status = self._recorder, self._context.repository, self._context.status
+        recorder = self._recorder
+        repository = self._context.repository
+        status = self._context.status
         reply = await read_hash(self._source.client)
         await recorder.check_cluster()
         revision = reply.hash_revision or reply.header.revision
         if revision < base.revision or reply.header.cluster_id != self._source.cluster_id:
             raise NotDone(errors.UNAVAILABLE, "the member that provided the HashKV is behind the backup")
-        failures = status.storage_failures
+        failures_before = status.storage_failures
         while recorder.tip.revision < revision:
-            if status.storage_failures > failures and self._would_snapshot_free_space(base.size_bytes):
+            if status.storage_failures > failures_before and self._would_snapshot_free_space(base.size_bytes):
                 raise StorageError("the changes to verify cannot be stored")
             await status.changed.wait()
         check = check_of(reply, base)
@@ -115,7 +118,8 @@ class Maintenance:
         if failure := await run_sync(failure_of, repository, timeline, revision, check):
             recorder.chain = replace(recorder.chain, has_failed=True)  # this causes a new snapshot
             status.lost()
-        kind, now_ms = FAILED if failure else VERIFIED, self._context.clock.now_ms()
+        kind = FAILED if failure else VERIFIED
+        now_ms = self._context.clock.now_ms()
         entry = Entry(base.timeline, kind, base.end_ms, now_ms, base.revision, revision)
         recorder.own_check = await in_thread(repository.put_record, entry, check)
         if failure:

@@ -86,7 +86,8 @@ class MarkWriter:
 
     def _write(self, mark: Mark, marks: list[Mark]) -> None:
         """Store a new mark, and delete the `marks` that it supersedes."""
-        old, mark = self._mark, replace(mark, nonce=secrets.token_hex(_NONCE_BYTES) + self.members)
+        old = self._mark
+        mark = replace(mark, nonce=secrets.token_hex(_NONCE_BYTES) + self.members)
         self._repository.put_mark(mark)
         self._mark = mark
         if self._volume:

@@ -45,8 +45,10 @@ class Status:
     def listed(self, timelines: Sequence[Timeline], *, is_complete: bool) -> None:
         """Record a listing of the storage. Unless the listing `is_complete`, what is known of other timelines
         is kept."""
-        found = {timeline.id: timeline.snapshots[0].end_ms for timeline in timelines if timeline.snapshots}
-        self._oldest_ms = found if is_complete else self._oldest_ms | found
+        oldest_ms = {
+            timeline.id: timeline.snapshots[0].end_ms for timeline in timelines if timeline.snapshots
+        }
+        self._oldest_ms = oldest_ms if is_complete else self._oldest_ms | oldest_ms
         self.newest_ms = max((timeline.last_ms for timeline in timelines), default=0)
 
     def _notify(self) -> None:
@@ -55,7 +57,9 @@ class Status:
 
     def stored(self, revision: int, complete_ms: int) -> None:
         """Record that a restore now gives this revision or a later one."""
-        self.revision, self.complete_ms, self.is_lost = revision, complete_ms or self.complete_ms, False
+        self.revision = revision
+        self.complete_ms = complete_ms or self.complete_ms
+        self.is_lost = False
 
     def verified(self, time_ms: int) -> None:
         self.verified_ms = time_ms
@@ -103,7 +107,8 @@ class Status:
         return self._pauses_s[activity]
 
     def succeeded(self, activity: str, *, resumes_backup: bool = False) -> None:
-        self.space.is_paused &= not resumes_backup
+        if resumes_backup:
+            self.space.is_paused = False
         if self._pauses_s.pop(activity, None):
             self.say(f"{activity} works again")
         self._notify()

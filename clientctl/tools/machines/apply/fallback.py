@@ -30,38 +30,40 @@ class Fallback:
 
     def __init__(
         self,
-        seen: Observation,
+        observation: Observation,
         choice: Choice,
         logins: Logins,
         outcomes: Outcomes,
         start: Callable[[Machine], object],
     ) -> None:
-        self._seen, self._choice, self._facts = seen, choice, seen.inspection.facts
+        self._observation = observation
+        self._choice = choice
+        self._facts = observation.inspection.facts
         self._logins = logins
         self._outcomes = outcomes
-        self._start = start
+        self._start_services = start
         self._machines = [
             machine
-            for machine in seen.description.machines
+            for machine in observation.description.machines
             if machine.name in self._facts and machine.name not in outcomes.dropped
         ]
         """The machines that were inspected, except those that the plan has excluded."""
-        self._started: defaultdict[Machine, dict[str, str]] = defaultdict(dict)
+        self._watched_invocations: defaultdict[Machine, dict[str, str]] = defaultdict(dict)
         """The systemd invocation id of each watched service, by machine and unit."""
-        self._exited: defaultdict[Machine, set[str]] = defaultdict(set)
-        self.on_trial = self._proven = ""
-        record, offered = seen.software.upgrade, seen.software.release
-        is_new = choice.upgrades and record is not None and record["number"] > seen.servers.number
+        self._exited_units: defaultdict[Machine, set[str]] = defaultdict(set)
+        self.on_trial = self._proven_release = ""
+        record, offered = observation.software.upgrade, observation.software.release
+        is_new = choice.upgrades and record is not None and record["number"] > observation.servers.number
         if is_new and record and offered and record["before"] not in ("", offered["name"]):
-            self.on_trial, self._proven = offered["name"], record["before"]
+            self.on_trial, self._proven_release = offered["name"], record["before"]
 
     def watch(self, machine: Machine, started: Mapping[str, str]) -> None:
         """Watch the services in a `Reply.started`. A service without an invocation id has exited already."""
         for unit, invocation in started.items():
             if invocation:
-                self._started[machine][unit] = invocation
+                self._watched_invocations[machine][unit] = invocation
             else:
-                self._exited[machine].add(unit)
+                self._exited_units[machine].add(unit)
 
     def trying(self, role: Role) -> list[Machine]:
         """Return the servers of this role that ran the release on trial already, or were started on it."""
@@ -72,7 +74,7 @@ class Fallback:
             and machine.role is role
             and (
                 self.on_trial in serving(releases_by_unit(self._facts[machine.name]))
-                or self._started.get(machine, {}).keys() - {BACKUP_UNIT}
+                or self._watched_invocations.get(machine, {}).keys() - {BACKUP_UNIT}
             )
         ]
 
@@ -80,44 +82,48 @@ class Fallback:
         """Record that the backup check has found the uploader failing. `failed` ignores the uploader, because
         a healthy one may exit once while the cluster starts."""
         was_running = BACKUP_UNIT in self._facts[machine.name]["running"]
-        if was_running and BACKUP_UNIT in self._started.get(machine, ()):
-            self._exited[machine].add(BACKUP_UNIT)
+        if was_running and BACKUP_UNIT in self._watched_invocations.get(machine, ()):
+            self._exited_units[machine].add(BACKUP_UNIT)
 
     def failed(self) -> list[str]:
         """Look at the watched services, and return the machines on which one has exited."""
-        for machine, started in list(self._started.items()):
-            ignored = {BACKUP_UNIT, *self._exited.get(machine, ())}
+        for machine, started in list(self._watched_invocations.items()):
+            ignored = {BACKUP_UNIT, *self._exited_units.get(machine, ())}
             if invocations := {unit: started[unit] for unit in started.keys() - ignored}:
                 with self._outcomes.catching(machine.name):
                     causes = self._logins.to(machine).call(undoing.exits, invocations=invocations)
                     for unit, cause in causes.items():
-                        self._exited[machine].add(unit)
+                        self._exited_units[machine].add(unit)
                         self._outcomes.drop(machine.name, f"{unit} has exited since its start: {cause}")
-        return sorted(machine.name for machine in self._exited)
+        return sorted(machine.name for machine in self._exited_units)
 
     def run(self) -> None:
         """Return the machines to their former releases and settings, beginning with the machines whose
         services are down."""
         self.failed()
-        failed = [machine for machine in self._machines if machine in self._exited]
+        failed_machines = [machine for machine in self._machines if machine in self._exited_units]
         blames_release = self._choice.replaces or any(
-            self._former_release(machine, self._facts[machine.name]["release"]) for machine in failed
+            self._former_release(machine, self._facts[machine.name]["release"]) for machine in failed_machines
         )
-        for group in (failed, [machine for machine in self._machines if machine not in failed]):
+        for group in (
+            failed_machines,
+            [machine for machine in self._machines if machine not in failed_machines],
+        ):
             self._logins.each(lambda machine: self._fall_back(machine, blames_release), group)
         self._outcomes.fail(CLUSTER, self._advice())
 
     def _fall_back(self, machine: Machine, blames_release: bool) -> None:
-        name, exited = machine.name, sorted(self._exited.get(machine, ()))
+        name = machine.name
+        exited = sorted(self._exited_units.get(machine, ()))
         try:
             connection = self._logins.to(machine)
             installed = connection.call(releases.installed_release)
             running = serving(connection.call(undoing.running_releases))
-            stays = not blames_release or (installed in running and not exited)
-            former = "" if stays else self._former_release(machine, installed)
+            keeps_release = not blames_release or (installed in running and not exited)
+            former = "" if keeps_release else self._former_release(machine, installed)
             if exited or former not in running:
                 self._check_format(machine, former)
-            invocations = {unit: found["invocation"] for unit, found in self._facts[name]["units"].items()}
+            invocations = {unit: state["invocation"] for unit, state in self._facts[name]["units"].items()}
             if files := connection.call(undoing.restore_settings, invocations=invocations, exited=exited):
                 self._outcomes.note(name, f"put back its former {', '.join(files)}")
             if former or files:
@@ -130,16 +136,19 @@ class Fallback:
         running, prefer the last release that all servers ran, because an unfinished upgrade may have
         installed a broken release."""
         facts = self._facts[machine.name]
-        units: Collection[str] = self._exited.get(machine) or facts["units"]
-        candidates = [found["release"] for unit, found in facts["units"].items() if unit in units]
+        units: Collection[str] = self._exited_units.get(machine) or facts["units"]
+        candidates = [state["release"] for unit, state in facts["units"].items() if unit in units]
         if not any(candidates):
-            candidates = [self._proven, facts["release"]]
+            candidates = [self._proven_release, facts["release"]]
         return next((name for name in candidates if name != installed and name in facts["releases"]), "")
 
     def _check_format(self, machine: Machine, former: str) -> None:
         if former and machine.role is Role.NODE:
-            release, offered = self._facts[machine.name]["releases"][former], self._seen.software.release
-            level = format_level_for(release, self._seen, self._logins, beside=offered)
+            release, offered = (
+                self._facts[machine.name]["releases"][former],
+                self._observation.software.release,
+            )
+            level = format_level_for(release, self._observation, self._logins, beside=offered)
             if 0 < release["format_level"] < level:
                 raise Refused(f"the data has format level {level}, which release {former} cannot read")
 
@@ -149,12 +158,12 @@ class Fallback:
             connection.call(undoing.stop, units=exited)
         try:
             if former:
-                upgrade = self._seen.software.upgrade
+                upgrade = self._observation.software.upgrade
                 connection.call(installer.switch, timeout_s=STEP_TIMEOUT_S, name=former, upgrade=upgrade)
                 self._outcomes.note(machine.name, f"returned to release {former}")
         finally:
             if exited:
-                self._start(machine)
+                self._start_services(machine)
 
     def _may_be_on(self, machine: Machine, release: str) -> bool:
         """True unless a machine says that it neither runs this release nor would start it."""
@@ -168,8 +177,13 @@ class Fallback:
     def _advice(self) -> str:
         if not (release := self.on_trial):
             return f"the {'rollback' if self._choice.rolls_back else 'change'} has failed; {_TRY_AGAIN}"
-        rollback = self._seen.mention("deliver", "--rollback")
+        rollback = self._observation.mention("deliver", "--rollback")
         servers = (machine for machine in self._machines if machine.role is not Role.CLIENT)
-        if left := ", ".join(machine.name for machine in servers if self._may_be_on(machine, release)):
-            return f"the upgrade has failed, and {release} remains on {left}; run {rollback}, or {_TRY_AGAIN}"
+        if still_on_release := ", ".join(
+            machine.name for machine in servers if self._may_be_on(machine, release)
+        ):
+            return (
+                f"the upgrade has failed, and {release} remains on {still_on_release}; "
+                f"run {rollback}, or {_TRY_AGAIN}"
+            )
         return f"the upgrade has failed, and no server is left on {release}; {_TRY_AGAIN}"

@@ -35,14 +35,16 @@ def remove_remains(machines: Sequence[Machine], logins: Logins, outcomes: Outcom
 class Installation:
     def __init__(
         self,
-        seen: Observation,
+        observation: Observation,
         choice: Choice,
         logins: Logins,
         outcomes: Outcomes,
         progress: Callable[[str], None],
     ) -> None:
-        self._seen, self._offer, self._rollout = seen, seen.software, Rollout(seen, choice)
-        self._release = self._rollout.release_name
+        self._observation = observation
+        self._offer = observation.software
+        self._rollout = Rollout(observation, choice)
+        self._release_name = self._rollout.release_name
         self._is_pure = bool(choice.is_pure)
         self._logins = logins
         self._outcomes = outcomes
@@ -50,14 +52,16 @@ class Installation:
 
     def run(self, machines: Sequence[Machine]) -> None:
         """Install the release on these machines, and drop each machine on which the installation fails."""
-        self._progress(f"installing {self._release} on {', '.join(machine.name for machine in machines)}")
+        self._progress(
+            f"installing {self._release_name} on {', '.join(machine.name for machine in machines)}"
+        )
         has_copy = self._logins.each(self._has_working_copy, machines)
-        switching = [machine for machine, has in zip(machines, has_copy, strict=True) if has]
-        groups: defaultdict[ReleaseSource | None, list[Machine]] = defaultdict(list)
+        switching = [machine for machine, works in zip(machines, has_copy, strict=True) if works]
+        machines_by_source: defaultdict[ReleaseSource | None, list[Machine]] = defaultdict(list)
         for machine in machines:
             if machine not in switching and machine.name not in self._outcomes.dropped:
-                groups[self._rollout.source_for(machine.name)].append(machine)
-        for source, group in groups.items():
+                machines_by_source[self._rollout.source_for(machine.name)].append(machine)
+        for source, group in machines_by_source.items():
             self._send_to(group, source)
         self._logins.each(self._switch, switching)
 
@@ -65,18 +69,20 @@ class Installation:
         works = False
         if self._rollout.has_release(machine.name):
             with self._outcomes.catching(machine.name):
-                works = self._call(machine, installer.can_run, name=self._release)
+                works = self._call(machine, installer.can_run, name=self._release_name)
         return works
 
     def _switch(self, machine: Machine) -> None:
         with self._outcomes.catching(machine.name):
-            self._call(machine, installer.switch, name=self._release, upgrade=self._offer.upgrade)
-            self._outcomes.note(machine.name, f"switched to release {self._release}")
+            self._call(machine, installer.switch, name=self._release_name, upgrade=self._offer.upgrade)
+            self._outcomes.note(machine.name, f"switched to release {self._release_name}")
 
     def _send_to(self, machines: Sequence[Machine], source: ReleaseSource | None) -> None:
         try:
             if source is None:
-                raise Refused(f"its copy of {self._release} does not run; give that release with --software")
+                raise Refused(
+                    f"its copy of {self._release_name} does not run; give that release with --software"
+                )
             files, title = self._obtain(source)
         except Refused as refused:
             for machine in machines:
@@ -89,32 +95,37 @@ class Installation:
         is_pure = self._is_pure
         if source.servers:
             server, content = self._fetch_from_any(source)
-            title = f"release {self._release} from {server}"
-            is_pure = not self._seen.inspection.facts[server]["releases"][self._release]["is_compiled"]
+            title = f"release {self._release_name} from {server}"
+            is_pure = not self._observation.inspection.facts[server]["releases"][self._release_name][
+                "is_compiled"
+            ]
         else:
             assert self._offer.software is not None
             content, title = self._offer.software.content, self._offer.software.path.name
         if source.kind is not Kind.CHECKOUT:
             return {source.kind: content}, title
-        archive = build(content, self._release, source.processor, self._progress, is_pure=is_pure)
+        archive = build(content, self._release_name, source.processor, self._progress, is_pure=is_pure)
         title = "raftd (plain Python)" if is_pure else "raftd (compiled)"
         return {Kind.CHECKOUT: content, Kind.ARCHIVE: archive}, title
 
     def _fetch_from_any(self, source: ReleaseSource) -> tuple[str, bytes]:
         """Return the first server that hands out the file, and that file. Raises Refused."""
         read = transfer.read_archive if source.kind is Kind.ARCHIVE else transfer.read_kept
-        machines, reasons = {machine.name: machine for machine in self._seen.in_service}, []
+        machines = {machine.name: machine for machine in self._observation.in_service}
+        reasons = []
         for server in source.servers:
             try:
                 return server, self._fetch(machines[server], read)
             except Refused as refused:
                 reasons.append(f"{server}: {refused}")
-        raise Refused(f"cannot fetch release {self._release} ({'; '.join(reasons)}); give it with --software")
+        raise Refused(
+            f"cannot fetch release {self._release_name} ({'; '.join(reasons)}); give it with --software"
+        )
 
     def _fetch(self, server: Machine, read: Callable[..., bytes]) -> bytes:
-        self._progress(f"fetching {self._release} from {server.name}")
+        self._progress(f"fetching {self._release_name} from {server.name}")
         content = bytearray()
-        while part := self._call(server, read, name=self._release, offset=len(content)):
+        while part := self._call(server, read, name=self._release_name, offset=len(content)):
             content += part
             if len(content) > BYTES_MAX:
                 raise Refused(f"it is larger than {BYTES_MAX >> 20} MiB")
@@ -132,7 +143,11 @@ class Installation:
                     self._call(machine, transfer.receive, name=name, offset=offset, content=part)
             digests = {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
             self._call(
-                machine, installer.install, name=self._release, digests=digests, upgrade=self._offer.upgrade
+                machine,
+                installer.install,
+                name=self._release_name,
+                digests=digests,
+                upgrade=self._offer.upgrade,
             )
             self._outcomes.note(machine.name, f"installed {title}")
 

@@ -56,13 +56,13 @@ _TEMPLATE: Final = """\
 [people]
 """
 
-_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+_MACHINE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _HOST_NAME: Final = re.compile(r"(?![\d.]+$)[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
 _PORT_MAX: Final = 65535
 _WITH_PORT: Final = re.compile(r"([^:]+|.*\[.+\]):\d+")
-_RESERVED: Final = re.compile(r"clientctl|proxyd(-.*)?")
+_RESERVED_NAMES: Final = re.compile(r"clientctl|proxyd(-.*)?")
 """Names that would collide with another file in /etc/raftd."""
-_HIDDEN: Final = re.compile(r"/*(/home|/root|/run/user|/tmp|/var/tmp|/dev)(/|$)")
+_HIDDEN_DIRECTORIES: Final = re.compile(r"/*(/home|/root|/run/user|/tmp|/var/tmp|/dev)(/|$)")
 """Directories that raftd-backup.service cannot reach, or of which it has a private copy."""
 
 
@@ -122,16 +122,18 @@ class DescriptionFile:
         self.path = directory / DESCRIPTION_FILE
         self.exists = file_exists(self.path)
         try:
-            self._saved = decode_text(self.path.read_bytes()) if self.exists else ""
+            self._saved_text = decode_text(self.path.read_bytes()) if self.exists else ""
         except UnicodeError:
             raise InvalidSetup(f"{self.path} {NOT_UTF_8}") from None
-        self._text = self._saved if self.exists else _TEMPLATE.format(settings=as_toml({"cluster": cluster}))
+        self._text = (
+            self._saved_text if self.exists else _TEMPLATE.format(settings=as_toml({"cluster": cluster}))
+        )
 
     def description(self) -> Description:
         """Return what the text describes, after checking it."""
         document = self._document()
         try:
-            description = _checked(_parsed(document))
+            description = _check_description(_parse_description(document))
         except CertificatesRefused as refused:
             raise InvalidSetup(f"{self.path}: {refused}" if self.exists else str(refused)) from None
         machines = [
@@ -142,14 +144,14 @@ class DescriptionFile:
 
     def set(self, setting: str, value: str | int | None) -> None:
         """Change a setting, or remove it with None."""
-        self._change((setting,), value)
+        self._set_value((setting,), value)
 
     def set_ssh(self, name: str, destination: str) -> None:
         """Change where a machine gets its deliveries."""
         document = self._document()
         for role, table in _TABLES.items():
             if name in document.get(table, {}):
-                self.add(_machine(name, role, document[table][name], "").holder, destination)
+                self.add(_parse_machine(name, role, document[table][name], "").holder, destination)
                 return
         raise InvalidSetup(f"--ssh {name}: there is no such machine; add it with --node, --proxy or --client")
 
@@ -159,31 +161,31 @@ class DescriptionFile:
         document = self._document()
         if holder.role is Role.ADMIN or (holder.role is Role.CLIENT and not holder.hosts):
             if holder.role is Role.ADMIN or holder.name not in document.get(_TABLES[Role.CLIENT], {}):
-                self._change((_PEOPLE, holder.name), str(holder.role))
+                self._set_value((_PEOPLE, holder.name), str(holder.role))
             return
         table = _TABLES[holder.role]
-        before = document.get(table, {}).get(holder.name)
-        if ssh is None and isinstance(before, dict):
-            ssh = before.get("ssh")
+        old_entry = document.get(table, {}).get(holder.name)
+        if ssh is None and isinstance(old_entry, dict):
+            ssh = old_entry.get("ssh")
         hosts = holder.hosts[0] if len(holder.hosts) == 1 else list(holder.hosts)
         is_default = ssh is None or ssh == ssh_destination(None, holder.hosts, document.get("ssh-user", ""))
-        self._change((table, holder.name), hosts if is_default else {"hosts": hosts, "ssh": ssh})
+        self._set_value((table, holder.name), hosts if is_default else {"hosts": hosts, "ssh": ssh})
 
     def remove(self, name: str) -> bool:
         """Remove a machine or person. Returns False if there is none of that name."""
         document = self._document()
         tables = [table for table in (*_TABLES.values(), _PEOPLE) if name in document.get(table, {})]
         for table in tables:
-            self._change((table, name), None)
+            self._set_value((table, name), None)
         for setting in ("backup-on", "renew-on"):
             if document.get(setting) == name:
-                self._change((setting,), None)
+                self._set_value((setting,), None)
         return bool(tables)
 
     def save(self) -> None:
-        if self._text != self._saved:
+        if self._text != self._saved_text:
             write_output(self.path, self._text.encode(), 0o644)
-            self._saved, self.exists = self._text, True
+            self._saved_text, self.exists = self._text, True
 
     def _document(self) -> dict[str, Any]:
         try:
@@ -193,8 +195,8 @@ class DescriptionFile:
         tables = (*_TABLES.values(), _PEOPLE)
         for key, value in document.items():
             if key not in (*_SETTINGS, *tables):
-                known = ", ".join((*_SETTINGS, *(f"[{table}]" for table in tables)))
-                raise InvalidSetup(f"{self.path}: unknown key {key!r}; the valid keys are {known}")
+                valid_keys = ", ".join((*_SETTINGS, *(f"[{table}]" for table in tables)))
+                raise InvalidSetup(f"{self.path}: unknown key {key!r}; the valid keys are {valid_keys}")
             entries = value if key in tables and isinstance(value, dict) else ()
             if misplaced := [setting for setting in _SETTINGS if "-" in setting and setting in entries]:
                 raise InvalidSetup(
@@ -208,8 +210,8 @@ class DescriptionFile:
                 raise InvalidSetup(f"{self.path}: {key} must be {form}")
         return document
 
-    def _change(self, path: tuple[str, ...], value: object) -> None:
-        self._document()
+    def _set_value(self, path: tuple[str, ...], value: object) -> None:
+        self._document()  # raises if the text is invalid
         try:
             self._text = with_value(self._text, path, value)
             self._text.encode()
@@ -222,28 +224,28 @@ class DescriptionFile:
 def _dotted_name(name: str, entry: object) -> str:
     """TOML splits an unquoted name with dots into nested tables. Return the whole name if that has happened,
     or else an empty string."""
-    whole = name
+    full_name = name
     while isinstance(entry, dict) and entry and entry.keys().isdisjoint(("hosts", "ssh")):
         part, entry = next(iter(entry.items()))
-        whole += f".{part}"
+        full_name += f".{part}"
     # NAME.host is not a dotted name, but a misspelling of the field `hosts`.
-    return "" if whole in (name, f"{name}.host") else whole
+    return "" if full_name in (name, f"{name}.host") else full_name
 
 
 def host_keys_in(folder: Path) -> str:
     return (read_text(folder / HOST_KEYS_FILE) or "") if folder.is_dir() else ""
 
 
-def ssh_destination(given: str | None, hosts: Sequence[str], user: str) -> str:
-    """Return a machine's SSH destination. Without any `user`, ssh chooses one for a `given` host."""
-    if given is None:
+def ssh_destination(destination: str | None, hosts: Sequence[str], user: str) -> str:
+    """Return a machine's SSH destination. If `destination` is given, but no user, ssh chooses one."""
+    if destination is None:
         return f"{user or 'root'}@{hosts[0]}" if hosts else ""
-    scheme = "ssh://" if given.startswith("ssh://") or _WITH_PORT.fullmatch(given) else ""
-    address = given.removeprefix("ssh://")
+    scheme = "ssh://" if destination.startswith("ssh://") or _WITH_PORT.fullmatch(destination) else ""
+    address = destination.removeprefix("ssh://")
     return f"{scheme}{user}@{address}" if user and address and "@" not in address else scheme + address
 
 
-def _days(value: object) -> float:
+def _parse_lifetime_days(value: object) -> float:
     try:
         days = parse_duration(str(value), "d")
     except ValueError:
@@ -255,7 +257,7 @@ def _days(value: object) -> float:
     return days
 
 
-def _max_size(text: str) -> str:
+def _parse_max_size(text: str) -> str:
     try:
         if text:
             parse_max_size(text)
@@ -264,8 +266,8 @@ def _max_size(text: str) -> str:
     return "".join(text.split())
 
 
-def _proxyd_count(value: object) -> int:
-    text = str(min(COUNTS) if value is True else value or 0)
+def _parse_proxyd_count(value: object) -> int:
+    text = str(min(COUNTS)) if value is True else str(value or 0)
     if text not in map(str, (0, *COUNTS)):
         raise InvalidSetup(
             f"nginx: {value!r} is not a valid number of proxyd processes; give {min(COUNTS)} to "
@@ -274,9 +276,9 @@ def _proxyd_count(value: object) -> int:
     return int(text)
 
 
-def _parsed(document: Mapping[str, Any]) -> Description:
+def _parse_description(document: Mapping[str, Any]) -> Description:
     machines = [
-        _machine(name, role, entry, document.get("ssh-user", ""))
+        _parse_machine(name, role, entry, document.get("ssh-user", ""))
         for role, table in _TABLES.items()
         for name, entry in document.get(table, {}).items()
     ]
@@ -303,37 +305,37 @@ def _parsed(document: Mapping[str, Any]) -> Description:
         backup_on,
         ssh_key=os.path.expanduser(document.get("ssh-key", "")),
         renew_on=renew_on,
-        lifetime_days=_days(document["lifetime"]) if "lifetime" in document else 0,
-        nginx=_proxyd_count(document.get("nginx")),
-        backup_max_size=_max_size(document.get("backup-max-size", "")),
+        lifetime_days=_parse_lifetime_days(document["lifetime"]) if "lifetime" in document else 0,
+        nginx=_parse_proxyd_count(document.get("nginx")),
+        backup_max_size=_parse_max_size(document.get("backup-max-size", "")),
     )
 
 
-def _machine(name: str, role: Role, entry: object, ssh_user: str) -> Machine:
+def _parse_machine(name: str, role: Role, entry: object, ssh_user: str) -> Machine:
     fields = entry if isinstance(entry, dict) else {"hosts": entry}
-    given = fields.get("hosts")
-    listed = given.split(",") if isinstance(given, str) else given
+    hosts_field = fields.get("hosts")
+    host_list = hosts_field.split(",") if isinstance(hosts_field, str) else hosts_field
     if not (
         fields.keys() <= {"hosts", "ssh"}
-        and isinstance(listed, list)
-        and all(isinstance(text, str) for text in (*listed, fields.get("ssh", "")))
+        and isinstance(host_list, list)
+        and all(isinstance(text, str) for text in (*host_list, fields.get("ssh", "")))
     ):
         key = f'"{name}"' if name.isprintable() else repr(name)
         raise InvalidSetup(f'write {key} = "HOST", or {key} = {{ hosts = "HOST", ssh = "USER@HOST" }}')
-    hosts = tuple(host.strip("[] ") for host in listed if host.strip())
+    hosts = tuple(host.strip("[] ") for host in host_list if host.strip())
     ssh = str(fields["ssh"]) if "ssh" in fields else None
     return Machine(name, role, hosts, ssh_destination(ssh, hosts, ssh_user))
 
 
-def _checked(description: Description) -> Description:
+def _check_description(description: Description) -> Description:
     if not description.of(Role.NODE):
         raise InvalidSetup("a cluster needs nodes; give --node NAME=HOST for each, usually three")
     _check_backup(description.backup)
     if description.nginx and not description.of(Role.PROXY):
         raise InvalidSetup("NGINX runs on the proxies' machines; give --proxy NAME=HOST, or --nginx 0")
-    seen: dict[str, str] = {}
+    names_by_host: dict[str, str] = {}
     for machine in description.machines:
-        if not _NAME.fullmatch(machine.name) or _RESERVED.fullmatch(machine.name):
+        if not _MACHINE_NAME.fullmatch(machine.name) or _RESERVED_NAMES.fullmatch(machine.name):
             raise InvalidSetup(f"{machine.name!r} is not a valid machine name; choose another, such as n1")
         if not machine.hosts:
             raise InvalidSetup(f"{machine.name} needs an address; give {machine.name}=HOST")
@@ -347,7 +349,7 @@ def _checked(description: Description) -> Description:
             if not 0 < int(port) <= _PORT_MAX:
                 raise InvalidSetup(f"{machine.ssh!r} has no valid port; give one from 1 to {_PORT_MAX}")
         # Two names for one host would overwrite each other's certificates in /etc/raftd/tls.
-        if (other := seen.setdefault(canonical(host), machine.name)) != machine.name:
+        if (other := names_by_host.setdefault(canonical(host), machine.name)) != machine.name:
             raise InvalidSetup(f"{other} and {machine.name} are both at {host}; give each its own machine")
     if any(holder.name == OPERATOR for holder in description.holders):
         raise InvalidSetup(f"{OPERATOR} is the name of this directory's own key; choose another")
@@ -360,7 +362,7 @@ def _check_backup(url: str) -> None:
         raise InvalidSetup(f"backup {url!r}: give a URL without spaces, quotes or backslashes")
     if url and not re.match(r"/|s3://[^/]", url):
         raise InvalidSetup(f"backup {url!r}: give an absolute path, or s3://BUCKET/PREFIX")
-    if hidden := _HIDDEN.match(url):
+    if hidden := _HIDDEN_DIRECTORIES.match(url):
         raise InvalidSetup(
             f"backup {url!r}: the service's sandbox hides {hidden[1]}; give /var/lib/raftd-backup, "
             "or a directory in /mnt or /srv"

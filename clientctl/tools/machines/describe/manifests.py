@@ -61,12 +61,15 @@ class Manifest:
         """Parse a stored manifest. A missing or damaged record gives a manifest without `id`."""
         with suppress(ValueError, TypeError, KeyError):
             record = json.loads(text)
-            content = str(record["authorities"]), dict(record["described"]), dict(record["digests"])
+            authorities = str(record["authorities"])
+            described = dict(record["described"])
+            digests = dict(record["digests"])
             if "settings" in record:
                 holders, settings = dict(record["holders"]), dict(record["settings"])
             else:
-                holders, settings = _fields_of_older(content[1])
-            return cls(*content, tuple(map(str, record["history"])), str(record["author"]), holders, settings)
+                holders, settings = _fields_of_older(described)
+            history = tuple(map(str, record["history"]))
+            return cls(authorities, described, digests, history, str(record["author"]), holders, settings)
         return cls()
 
     @property
@@ -85,15 +88,20 @@ class Manifest:
 
     def following(self, others: Iterable[Manifest]) -> Manifest:
         """Return this content with a history that includes the `others`."""
-        unknown = {other.id: other for other in others if other.id and other.id not in self.history}
-        if self.id and not unknown:
+        unknown_by_id = {other.id: other for other in others if other.id and other.id not in self.history}
+        if self.id and not unknown_by_id:
             return self
-        ids = [*self.history, *(known for other in unknown.values() for known in other.history)]
+        ids = [
+            *self.history,
+            *(manifest_id for other in unknown_by_id.values() for manifest_id in other.history),
+        ]
         # Keeping the id of equal content lets the directory that it came from deliver again.
-        equal = (other for other in unknown.values() if self.has_content_of(other))
-        own = next((other.id for other in equal if unknown.keys() <= set(other.history)), "")
-        own = own or _digest([ids, self.authorities, self.described, self.digests])
-        history = (*dict.fromkeys(known for known in ids if known != own), own)
+        with_equal_content = (other for other in unknown_by_id.values() if self.has_content_of(other))
+        own_id = next(
+            (other.id for other in with_equal_content if unknown_by_id.keys() <= set(other.history)), ""
+        )
+        own_id = own_id or _digest([ids, self.authorities, self.described, self.digests])
+        history = (*dict.fromkeys(manifest_id for manifest_id in ids if manifest_id != own_id), own_id)
         return replace(self, history=history[-HISTORY_MAX:])
 
 
@@ -117,8 +125,9 @@ def of_directory(certificates: CertificateDirectory, description: Description) -
         hosts = ",".join(machine.hosts)
         described[machine.name] = f"a {machine.role} at {hosts}{'' if machine.ssh else ' without SSH'}"
         files = read_folder(certificates.directory / machine.name)
-        for name in (file for file in files if file.endswith((".toml", ".env"))):
-            digests[f"{machine.name}/{name}"] = _digest_of_file(files, name)
+        for name in files:
+            if name.endswith((".toml", ".env")):
+                digests[f"{machine.name}/{name}"] = _digest_of_file(files, name)
     settings = {
         BACKUP: description.backup and f"{description.backup} on {description.backup_on}",
         "the backup's size": description.backup_max_size and f"at most {description.backup_max_size}",
@@ -139,8 +148,9 @@ def saved(directory: Path) -> Manifest:
 
 def is_edited(path: Path, manifest: Manifest) -> bool:
     """True if a machine's file of settings differs from the one in this manifest."""
-    files, known = read_folder(path.parent), manifest.digests.get(f"{path.parent.name}/{path.name}")
-    return path.name not in files or _digest_of_file(files, path.name) != known
+    files = read_folder(path.parent)
+    recorded_digest = manifest.digests.get(f"{path.parent.name}/{path.name}")
+    return path.name not in files or _digest_of_file(files, path.name) != recorded_digest
 
 
 def save(directory: Path, manifest: Manifest) -> None:
@@ -163,11 +173,13 @@ def conflict_with(claim: Claim, own: Manifest, ca_bundle: str) -> Conflict | Non
 
 def explain_conflicts(claims: Mapping[str, Claim], own: Manifest, ca_bundle: str) -> str:
     """Say in one line how the directory conflicts with these machines; nothing if it does not."""
-    found = {name: kind for name, claim in claims.items() if (kind := conflict_with(claim, own, ca_bundle))}
-    if not found:
+    conflicts = {
+        name: kind for name, claim in claims.items() if (kind := conflict_with(claim, own, ca_bundle))
+    }
+    if not conflicts:
         return ""
-    kind = next(kind for kind in Conflict if kind in found.values())
-    names = [name for name in found if found[name] is kind]
+    kind = next(kind for kind in Conflict if kind in conflicts.values())
+    names = [name for name in conflicts if conflicts[name] is kind]
     theirs = max(
         (Manifest.parse(claims[name]["manifest"]) for name in names),
         key=lambda manifest: len(manifest.history),
@@ -178,9 +190,9 @@ def explain_conflicts(claims: Mapping[str, Claim], own: Manifest, ca_bundle: str
     differences = [
         f"{name} is {theirs.described.get(name, 'absent')} there, "
         f"and {own.described.get(name, 'absent')} here"
-        for name in _differing(theirs.described, own.described)
+        for name in _differing_keys(theirs.described, own.described)
     ]
-    files = [name for name in _differing(theirs.digests, own.digests) if name in own.digests]
+    files = [name for name in _differing_keys(theirs.digests, own.digests) if name in own.digests]
     if files and kind is not Conflict.FOREIGN:
         differences.append(f"there are differences in {', '.join(files)}")
     return "; ".join([f"{text}, delivered by {theirs.author}", *differences])
@@ -208,7 +220,8 @@ def _settings_of(description: Description) -> dict[str, str | int]:
 
 def _fields_of_older(described: Mapping[str, str]) -> tuple[dict[str, Listed], dict[str, str | int]]:
     """Return `holders` and `settings` for the record of an earlier release, which has only the words."""
-    holders, settings = dict[str, Listed](), dict[str, str | int]()
+    holders = dict[str, Listed]()
+    settings = dict[str, str | int]()
     for name, text in described.items():
         match str(text).split():
             case ["a", "person", role]:
@@ -228,7 +241,7 @@ def _fields_of_older(described: Mapping[str, str]) -> tuple[dict[str, Listed], d
     return holders, settings
 
 
-def _differing(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
+def _differing_keys(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
     return [name for name in {**first, **second} if first.get(name) != second.get(name)]
 
 

@@ -74,9 +74,9 @@ from raftd.shared.tls.identity import Role
 
 SSH_FILE: Final = "ssh-destination"
 _UNUSED_FILE: Final = f"{BACKUP_FILE}.unused"
-_PLACES: Final = {"BACKUP_URL": "backup", MAX_SIZE_VARIABLE: "backup-max-size"}
+_KEYS_BY_VARIABLE: Final = {"BACKUP_URL": "backup", MAX_SIZE_VARIABLE: "backup-max-size"}
 """The keys of cluster.toml from which these variables follow."""
-_SERVERS: Final = (Role.NODE, Role.PROXY)
+_SERVER_ROLES: Final = (Role.NODE, Role.PROXY)
 
 
 class Change(NamedTuple):
@@ -130,8 +130,8 @@ class MachineFolders:
 
     def last_seen(self, claims: Iterable[Claim]) -> LastSeen:
         """Return what the directory and these machines have on record."""
-        own = read_text(self._directory / LAST_SEEN_FILE) or ""
-        return LastSeen.of_texts([own, *(claim["last_seen"] for claim in claims)])
+        own_text = read_text(self._directory / LAST_SEEN_FILE) or ""
+        return LastSeen.of_texts([own_text, *(claim["last_seen"] for claim in claims)])
 
     def note_last_seen(self, seen: LastSeen) -> None:
         if seen.requires_auth is not None and seen != self.last_seen(()):
@@ -151,27 +151,29 @@ class MachineFolders:
                 f"the certificates in {self._directory} belong to the cluster {cluster!r}, which cannot be "
                 "renamed; use a different --dir for a new cluster"
             )
-        return [*self._revocations(), *self._certificates(), *self._files()]
+        return [*self._revocation_changes(), *self._certificate_changes(), *self._file_changes()]
 
     def retiring(self) -> list[Machine]:
         """Return the nodes that have left the description, but may still be members."""
-        listed = {holder.name for holder in self.description.holders}
-        valid = self.certificates.holders()
+        described_names = {holder.name for holder in self.description.holders}
+        valid_holders = self.certificates.holders()
         return [
-            self._machine(holder)
-            for holder in valid
-            if holder.role is Role.NODE and holder.name not in listed
+            self._machine_of(holder)
+            for holder in valid_holders
+            if holder.role is Role.NODE and holder.name not in described_names
         ]
 
     def revoked(self) -> list[Machine]:
         """Return the revoked machines. A machine's `ssh` is set as long as its services may still be
         running."""
-        return [self._machine(holder) for holder in self.certificates.holders(revoked=True) if holder.hosts]
+        return [
+            self._machine_of(holder) for holder in self.certificates.holders(revoked=True) if holder.hosts
+        ]
 
     def revoked_elsewhere(self) -> list[str]:
         """Return the listed holders that another copy of this directory has revoked."""
-        listed = {OPERATOR, *(holder.name for holder in self.description.holders)}
-        return sorted(listed.intersection(self.certificates.revoked_elsewhere()))
+        described_names = {OPERATOR, *(holder.name for holder in self.description.holders)}
+        return sorted(described_names.intersection(self.certificates.revoked_elsewhere()))
 
     def remember_host_keys(self, name: str, keys: Sequence[str]) -> None:
         text = "".join(f"{' '.join(key.split()[:2])}\n" for key in keys)
@@ -193,21 +195,21 @@ class MachineFolders:
                     )
         return _with_retiring(self.description, retiring)
 
-    def _machine(self, holder: Holder) -> Machine:
+    def _machine_of(self, holder: Holder) -> Machine:
         ssh = _read(self._directory / holder.name / SSH_FILE) or ""
         return Machine(
             holder.name, holder.role, holder.hosts, ssh.strip(), host_keys_in(self._directory / holder.name)
         )
 
-    def _revocations(self) -> Iterator[Change]:
+    def _revocation_changes(self) -> Iterator[Change]:
         if self.certificates.premature_cas():
             text = "corrected their start date, which was in the future"
             yield Change("authorities", text, self.certificates.backdate_cas)
         if self.certificates.has_incomplete_lists():
             yield Change("authorities", "completed the revocation lists", self.certificates.complete_lists)
-        listed = {OPERATOR, *(holder.name for holder in self.description.holders)}
+        described_names = {OPERATOR, *(holder.name for holder in self.description.holders)}
         for holder in self.certificates.holders():
-            if holder.name not in listed and holder.role is not Role.NODE:
+            if holder.name not in described_names and holder.role is not Role.NODE:
                 yield Change(holder.name, "revoked", partial(self.certificates.revoke, holder.name))
         if self.certificates.shared_operator_folders():
             yield Change(OPERATOR, "revoked the key that all servers shared", self._revoke_shared_key)
@@ -217,36 +219,41 @@ class MachineFolders:
         for folder in self.certificates.shared_operator_folders():
             shutil.rmtree(folder)
 
-    def _certificates(self) -> Iterator[Change]:
+    def _certificate_changes(self) -> Iterator[Change]:
         certificates = self.certificates
         if certificates.default_days != (days := self.description.certificate_days):
             record = partial(certificates.record_default_days, days)
             yield Change("authorities", "recorded the lifetime", record, is_incidental=True)
-        shared = certificates.shared_operator_folders()
-        valid = {
+        shared_folders = certificates.shared_operator_folders()
+        valid_holders = {
             holder.name: holder
             for holder in certificates.holders()
-            if not (shared and holder.name == OPERATOR)
+            if not (shared_folders and holder.name == OPERATOR)
         }
         roles = {
             holder.name: holder.role
             for holder in (*certificates.holders(), *certificates.holders(revoked=True))
         }
         for holder in (Holder(OPERATOR, Role.ADMIN), *self.in_service().holders):
-            name, folder = holder.name, self._directory / holder.name
+            name = holder.name
+            folder = self._directory / holder.name
             if roles.get(name, holder.role) is not holder.role:
                 raise InvalidSetup(f"{name} was issued as {roles[name]}; choose another name")
-            is_server = holder.role in _SERVERS
-            has_moved = is_server and name in valid and valid[name].hosts != holder.hosts
-            if has_moved and holder.role is Role.PROXY and set(valid[name].hosts).isdisjoint(holder.hosts):
+            is_server = holder.role in _SERVER_ROLES
+            has_moved = is_server and name in valid_holders and valid_holders[name].hosts != holder.hosts
+            if (
+                has_moved
+                and holder.role is Role.PROXY
+                and set(valid_holders[name].hosts).isdisjoint(holder.hosts)
+            ):
                 # The former machine may still run, and it gets no more revocation lists.
                 yield Change(name, "revoked its previous certificates", partial(certificates.revoke, name))
-            if name not in valid or has_moved or not _has_keys(folder, *HOLDINGS[holder.role]):
+            if name not in valid_holders or has_moved or not _has_keys(folder, *HOLDINGS[holder.role]):
                 yield Change(name, "issued certificates", partial(certificates.issue, holder, self._days))
             elif certificates.is_due(name, holder.role) or self._is_too_short(holder):
                 yield Change(name, "extended certificates", partial(certificates.extend, folder, self._days))
-            operator = folder / OPERATOR_FOLDER
-            if is_server and (operator in shared or not _has_keys(operator, "client")):
+            operator_folder = folder / OPERATOR_FOLDER
+            if is_server and (operator_folder in shared_folders or not _has_keys(operator_folder, "client")):
                 issue = partial(certificates.issue_operator, name, self._days)
                 yield Change(name, "issued an operator key", issue)
 
@@ -255,81 +262,103 @@ class MachineFolders:
         wanted_days = min(self._days, self.description.lifetime_days)
         return self.certificates.lifetime_days(holder.name, holder.role) < wanted_days
 
-    def _files(self) -> Iterator[Change]:
+    def _file_changes(self) -> Iterator[Change]:
         description = self.in_service()
-        own = self._directory.resolve() / OPERATOR
-        last = manifests.saved(self._directory)
-        wanted: dict[Path, str | None] = {}
-        settings = {self._directory / OPERATOR / "clientctl.toml": operator_settings(description, str(own))}
+        operator_folder = self._directory.resolve() / OPERATOR
+        last_manifest = manifests.saved(self._directory)
+        wanted_texts: dict[Path, str | None] = {}  # None if the file must not exist
+        settings = {
+            self._directory / OPERATOR / "clientctl.toml": operator_settings(
+                description, str(operator_folder)
+            )
+        }
         for machine in description.machines:
             folder = self._directory / machine.name
             settings |= {
                 folder / name: content for name, content in settings_of(machine, description).items()
             }
-            wanted[folder / SSH_FILE] = f"{machine.ssh}\n" if machine.ssh else None
+            wanted_texts[folder / SSH_FILE] = f"{machine.ssh}\n" if machine.ssh else None
             has_nginx = description.nginx and machine.role is Role.PROXY
-            wanted[folder / COUNT_FILE] = f"{description.nginx}\n" if has_nginx else None
+            wanted_texts[folder / COUNT_FILE] = f"{description.nginx}\n" if has_nginx else None
             if description.backup and machine.name == description.backup_on:
-                wanted[folder / BACKUP_FILE] = self._backup_settings(last)
+                wanted_texts[folder / BACKUP_FILE] = self._backup_settings(last_manifest)
         for person in description.people:
             settings[self._directory / person.name / "clientctl.toml"] = person_settings(description, person)
-        wanted |= {path: _with_settings(path, content) for path, content in settings.items()}
-        for server in (machine for machine in description.machines if machine.role in _SERVERS):
+        wanted_texts |= {path: _with_settings(path, content) for path, content in settings.items()}
+        for server in description.machines:
+            if server.role not in _SERVER_ROLES:
+                continue
             folder = self._directory / server.name
             file = folder / (f"{server.name}.toml" if server.role is Role.NODE else PROXY_FILE)
             # If the settings are invalid, skip the targets. The machine reports the error itself, and the
             # other machines still get their files.
             with suppress(ValueError):
-                wanted[folder / TARGETS_FILE] = scrape_targets(server, description, wanted[file] or "")
-        people = [person.name for person in description.people]
-        for path, content in wanted.items():
+                wanted_texts[folder / TARGETS_FILE] = scrape_targets(
+                    server, description, wanted_texts[file] or ""
+                )
+        person_names = [person.name for person in description.people]
+        for path, content in wanted_texts.items():
             if content is None and file_exists(path):
                 yield Change(path.parent.name, f"removed {path.name}", path.unlink)
             elif content is not None and content != _read(path):
                 mode = 0o600 if path.name == BACKUP_FILE else 0o644
                 write = partial(write_output, path, content.encode(), mode)
-                warning = ", and ".join(filter(None, self._warnings(path, content, last)))
-                is_incidental = path.name == TARGETS_FILE or path.parent.name in people
+                warning = ", and ".join(filter(None, self._overwrite_warnings(path, content, last_manifest)))
+                is_incidental = path.name == TARGETS_FILE or path.parent.name in person_names
                 yield Change(path.parent.name, f"wrote {path.name}", write, warning, is_incidental)
-        names = [machine.name for machine in description.machines]
-        for name in dict.fromkeys(filter(None, [*names, str(last.settings.get("backup-on", ""))])):
-            if (path := self._directory / name / BACKUP_FILE) not in wanted and file_exists(path):
-                removal = self._removal_of_backup(path, wanted, last)
-                if name in names or removal.warning:  # a revoked machine's folder otherwise stays as it is
+        machine_names = [machine.name for machine in description.machines]
+        for name in dict.fromkeys(
+            filter(None, [*machine_names, str(last_manifest.settings.get("backup-on", ""))])
+        ):
+            if (path := self._directory / name / BACKUP_FILE) not in wanted_texts and file_exists(path):
+                removal = self._removal_of_backup(path, wanted_texts, last_manifest)
+                if (
+                    name in machine_names or removal.warning
+                ):  # a revoked machine's folder otherwise stays as it is
                     yield removal
 
-    def _warnings(self, path: Path, content: str, last: manifests.Manifest) -> Iterator[str]:
+    def _overwrite_warnings(
+        self, path: Path, content: str, last_manifest: manifests.Manifest
+    ) -> Iterator[str]:
         """Say which of the operator's lines a file will lack once it has this content."""
-        name, machines = path.parent.name, [machine.name for machine in self.description.machines]
+        name = path.parent.name
+        machine_names = [machine.name for machine in self.description.machines]
         if path.name == BACKUP_FILE:
-            written = "".join(f"{key}={last.settings.get(place)}\n" for key, place in _PLACES.items())
-            yield _overwritten(path, content, written)
-            unused = ", ".join(map(str, sorted(self._directory.glob(f"*/{_UNUSED_FILE}"))))
-            if unused and name != last.settings.get("backup-on"):
-                yield f"the backup does not read {unused}; move the lines that still apply to {path}"
-        elif name == OPERATOR and last.holders:
-            # Only the endpoints count: the other lines name this directory, which may have moved.
-            written = operator_settings(self._in_service_at(last), "")["endpoints"]
-            yield _overwritten(path, content, with_value(_read(path) or "", ("endpoints",), written))
-        elif person := next((listed for listed in self.description.people if listed.name == name), None):
-            yield _overwritten(path, content, as_toml(person_settings(self._in_service_at(last), person)))
-        elif path.suffix == ".toml" and name in machines and manifests.is_edited(path, last):
-            earlier = self._in_service_at(last)
-            files = next(
-                (settings_of(listed, earlier) for listed in earlier.machines if listed.name == name), {}
+            generated = "".join(
+                f"{key}={last_manifest.settings.get(place)}\n" for key, place in _KEYS_BY_VARIABLE.items()
             )
-            yield _overwritten(path, content, as_toml(files.get(path.name, {})))
+            yield _overwrite_warning(path, content, generated)
+            unused = ", ".join(map(str, sorted(self._directory.glob(f"*/{_UNUSED_FILE}"))))
+            if unused and name != last_manifest.settings.get("backup-on"):
+                yield f"the backup does not read {unused}; move the lines that still apply to {path}"
+        elif name == OPERATOR and last_manifest.holders:
+            # Only the endpoints count: the other lines name this directory, which may have moved.
+            generated = operator_settings(self._in_service_at(last_manifest), "")["endpoints"]
+            yield _overwrite_warning(path, content, with_value(_read(path) or "", ("endpoints",), generated))
+        elif person := next(
+            (candidate for candidate in self.description.people if candidate.name == name), None
+        ):
+            yield _overwrite_warning(
+                path, content, as_toml(person_settings(self._in_service_at(last_manifest), person))
+            )
+        elif path.suffix == ".toml" and name in machine_names and manifests.is_edited(path, last_manifest):
+            earlier = self._in_service_at(last_manifest)
+            files = next(
+                (settings_of(candidate, earlier) for candidate in earlier.machines if candidate.name == name),
+                {},
+            )
+            yield _overwrite_warning(path, content, as_toml(files.get(path.name, {})))
 
     def _in_service_at(self, manifest: manifests.Manifest) -> Description:
         """Return the description with the machines that `in_service` had in this manifest."""
         certificates = self.certificates
         machines = [
-            Machine(name, Role(listed["role"]), tuple(listed["hosts"]), "")
-            for name, listed in manifest.holders.items()
-            if listed["hosts"]
+            Machine(name, Role(holder["role"]), tuple(holder["hosts"]), "")
+            for name, holder in manifest.holders.items()
+            if holder["hosts"]
         ]
         retiring = [
-            self._machine(holder)
+            self._machine_of(holder)
             for holder in (*certificates.holders(), *certificates.holders(revoked=True))
             if holder.role is Role.NODE
             and holder.name not in manifest.holders
@@ -337,24 +366,30 @@ class MachineFolders:
         ]
         return _with_retiring(replace(self.description, machines=machines), retiring)
 
-    def _backup_settings(self, last: manifests.Manifest) -> str:
+    def _backup_settings(self, last_manifest: manifests.Manifest) -> str:
         """Return the text of backup.env. The operator's lines follow the backup to another machine."""
         description = self.description
-        names = (description.backup_on, str(last.settings.get("backup-on", description.backup_on)))
+        names = (description.backup_on, str(last_manifest.settings.get("backup-on", description.backup_on)))
         text = next(filter(None, (_read(self._directory / name / BACKUP_FILE) for name in names)), "")
         text = with_backup_url(text, description.backup)
-        written = with_variable(text, MAX_SIZE_VARIABLE, str(last.settings.get("backup-max-size", "")))
-        if text != written and not description.backup_max_size:
+        with_last_limit = with_variable(
+            text, MAX_SIZE_VARIABLE, str(last_manifest.settings.get("backup-max-size", ""))
+        )
+        if text != with_last_limit and not description.backup_max_size:
             return text  # the limit is the operator's own
         return with_variable(text, MAX_SIZE_VARIABLE, description.backup_max_size)
 
     def _removal_of_backup(
-        self, path: Path, wanted: Mapping[Path, str | None], last: manifests.Manifest
+        self, path: Path, wanted_texts: Mapping[Path, str | None], last_manifest: manifests.Manifest
     ) -> Change:
         """Remove a backup.env that no service reads, or set it aside if the operator has lines in it."""
-        text, place = _read(path) or "", self._directory / self.description.backup_on / BACKUP_FILE
-        written = (f"{variable}={last.settings.get(key)}" for variable, key in _PLACES.items())
-        if {"", *written, *(wanted.get(place) or "").splitlines()}.issuperset(text.splitlines()):
+        text = _read(path) or ""
+        active_path = self._directory / self.description.backup_on / BACKUP_FILE
+        generated_lines = (
+            f"{variable}={last_manifest.settings.get(key)}" for variable, key in _KEYS_BY_VARIABLE.items()
+        )
+        known_lines = {"", *generated_lines, *(wanted_texts.get(active_path) or "").splitlines()}
+        if known_lines.issuperset(text.splitlines()):
             return Change(path.parent.name, f"removed {path.name}", path.unlink)
         aside = path.with_name(_UNUSED_FILE)
 
@@ -362,12 +397,12 @@ class MachineFolders:
             write_output(aside, "\n".join(filter(None, (_read(aside), text))).encode(), 0o600)
             path.unlink()
 
-        where = (
-            f"its lines belong in {place}"
-            if place in wanted
+        reason = (
+            f"its lines belong in {active_path}"
+            if active_path in wanted_texts
             else "cluster.toml has no backup; give --backup URL"
         )
-        warning = f"moved {path} to {aside.name}, because {where}"
+        warning = f"moved {path} to {aside.name}, because {reason}"
         return Change(path.parent.name, f"removed {path.name}", set_aside, warning)
 
 
@@ -380,7 +415,7 @@ def set_up(certificates: CertificateDirectory, file: DescriptionFile, days: floa
         file.set("backup-on", description.backup_on)
     folders = MachineFolders(certificates, description, days)
     if certificates.exists:
-        folders.changes()
+        folders.changes()  # raises InvalidSetup before the file is saved
     else:
         certificates.init(description.cluster, (), days)
     file.save()
@@ -391,11 +426,11 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
     """Return a description of a directory that has certificates, but no description yet."""
     directory = certificates.directory
     file = DescriptionFile(directory, certificates.cluster)
-    is_of_setup = file_exists(directory / OPERATOR / "clientctl.toml")
+    was_made_by_setup = file_exists(directory / OPERATOR / "clientctl.toml")
     for holder in certificates.holders():
         folder = directory / holder.name
         ssh = _read(folder / SSH_FILE)
-        if ssh is None and (not is_of_setup or file_exists(folder / "clientctl.toml")):
+        if ssh is None and (not was_made_by_setup or file_exists(folder / "clientctl.toml")):
             ssh = ""  # not deployed over SSH
         if holder.role is Role.CLIENT and ssh and not holder.hosts:
             holder = replace(holder, hosts=(re.sub(r".*@", "", ssh.strip()),))
@@ -407,17 +442,18 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
     return file
 
 
-def _overwritten(path: Path, content: str, written: str) -> str:
-    """Say which of the operator's settings the content replaces, and where to change them instead. `written`
-    has the settings that the last manifest gave the file."""
+def _overwrite_warning(path: Path, content: str, generated: str) -> str:
+    """Say which of the operator's settings the content replaces, and where to change them instead.
+    `generated` has the settings that the last manifest gave the file."""
     text = _read(path) or ""
-    typed = differences(path.name, written, text)
-    keys = [key for key in differences(path.name, content, text) if key in typed]
+    edited_keys = differences(path.name, generated, text)
+    keys = [key for key in differences(path.name, content, text) if key in edited_keys]
     if not keys:
         return ""
-    places = dict.fromkeys(_PLACES.get(key, "the machines' addresses") for key in keys)
+    description_keys = dict.fromkeys(_KEYS_BY_VARIABLE.get(key, "the machines' addresses") for key in keys)
     return (
-        f"replaced {', '.join(keys)} in {path}; to change that, edit {' and '.join(places)} in cluster.toml"
+        f"replaced {', '.join(keys)} in {path}; to change that, "
+        f"edit {' and '.join(description_keys)} in cluster.toml"
     )
 
 

@@ -103,13 +103,13 @@ class Observation:
         """The nodes and proxies, except machines that are installed for another cluster or under another
         name."""
         identity_of = self.description.identity_of
-        own = [
+        own_machines = [
             machine
             for machine in self.in_service
             if machine.name in self.claims
             and self.claims[machine.name]["identity"] in ("", identity_of(machine))
         ]
-        return Servers(own, self.inspection.facts)
+        return Servers(own_machines, self.inspection.facts)
 
     @property
     def last_restore(self) -> restorer.Record | None:
@@ -127,25 +127,27 @@ class Observation:
 def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observation:
     """Look at the directory, at the machines that `logins` has opened, and at the cluster. Raises
     CertificatesRefused or OSError."""
-    certificates, in_service = folders.certificates, folders.in_service()
+    certificates = folders.certificates
+    in_service = folders.in_service()
     directory = certificates.directory
-    found = inspect(in_service, logins, stands_in=True)
-    claimed, unreachable = claims.read(in_service.machines, logins)
-    found.unreachable |= unreachable
+    inspected = inspect(in_service, logins, stands_in=True)
+    machine_claims, unreachable = claims.read(in_service.machines, logins)
+    inspected.unreachable |= unreachable
     previews = {}
 
     def preview(machine: Machine) -> None:
-        name, identity = machine.name, in_service.identity_of(machine)
-        facts = found.facts.get(name)
+        name = machine.name
+        identity = in_service.identity_of(machine)
+        facts = inspected.facts.get(name)
         cannot_tell = facts is not None and (not facts["is_installed"] or is_unsupported(facts["version"]))
-        if name in claimed and claimed[name]["identity"] in ("", identity) and not cannot_tell:
+        if name in machine_claims and machine_claims[name]["identity"] in ("", identity) and not cannot_tell:
             files = read_folder(directory / name)
             previews[name] = remote.ask(logins.to(machine), Request.PREVIEW, identity, files)
 
     logins.each(preview, in_service.machines)
-    cluster = fetch_status_over_ssh(folders, logins) if claimed or not unreachable else ClusterStatus()
-    running = (LastSeen(backup=reply.retention.get(BACKUP, {})) for reply in previews.values())
-    seen = Observation(
+    cluster = fetch_status_over_ssh(folders, logins) if machine_claims or not unreachable else ClusterStatus()
+    running_backups = (LastSeen(backup=reply.retention.get(BACKUP, {})) for reply in previews.values())
+    observation = Observation(
         folders.description,
         folders.manifest(),
         ca_bundle=certificates.ca_bundle(),
@@ -161,33 +163,42 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
             machine.name: retention_in(read_folder(directory / machine.name))
             for machine in in_service.machines
         },
-        renewal_digest=digest_of(files_to_renew(in_service, directory, found.facts)),
-        inspection=found,
-        claims=claimed,
+        renewal_digest=digest_of(files_to_renew(in_service, directory, inspected.facts)),
+        inspection=inspected,
+        claims=machine_claims,
         previews=previews,
         cluster=cluster,
         accounts=accounts_of(folders, logins) if cluster.leader else None,
-        volumes=read_volumes(in_service, logins, found),
+        volumes=read_volumes(in_service, logins, inspected),
         last_seen=LastSeen.combined(
-            [LastSeen.of_status(cluster), *running, folders.last_seen(claimed[name] for name in previews)]
+            [
+                LastSeen.of_status(cluster),
+                *running_backups,
+                folders.last_seen(machine_claims[name] for name in previews),
+            ]
         ),
     )
-    has_new_machines = not all(facts["is_installed"] for facts in found.facts.values())
-    seen = replace(
-        seen, software=offer_for(choice, seen.servers, directory, has_new_machines=has_new_machines)
+    has_new_machines = not all(facts["is_installed"] for facts in inspected.facts.values())
+    observation = replace(
+        observation,
+        software=offer_for(choice, observation.servers, directory, has_new_machines=has_new_machines),
     )
-    offered = seen.software.release
-    return replace(seen, format_level=format_level_for(offered, seen, logins)) if offered else seen
+    offered = observation.software.release
+    return (
+        replace(observation, format_level=format_level_for(offered, observation, logins))
+        if offered
+        else observation
+    )
 
 
 def format_level_for(
-    wanted: Release, seen: Observation, logins: Logins, beside: Release | None = None
+    wanted: Release, observation: Observation, logins: Logins, beside: Release | None = None
 ) -> int:
     """Return the format level of the nodes' data, or 0 if it cannot be too high for the `wanted` release.
-    `beside` is a further release, which the nodes may have run since `seen` was observed."""
+    `beside` is a further release, which the nodes may have run since `observation` was observed."""
 
     def read(node: Machine) -> int:
-        facts = seen.inspection.facts[node.name]
+        facts = observation.inspection.facts[node.name]
         in_use = filter(None, (beside, *map(facts["releases"].get, (facts["release"], *running_on(facts)))))
         if any(release["format_level"] > wanted["format_level"] for release in in_use):
             # A broken installation must not block the rollback. A node refuses newer data by itself.
@@ -196,7 +207,9 @@ def format_level_for(
                 return int(remote.call_installed(logins.to(node), contents.format_level, path))
         return 0
 
-    nodes = [node for node in seen.description.of(Role.NODE) if node.name in seen.inspection.facts]
+    nodes = [
+        node for node in observation.description.of(Role.NODE) if node.name in observation.inspection.facts
+    ]
     return max(logins.each(read, nodes), default=0)
 
 
@@ -213,7 +226,9 @@ def accounts_of(folders: MachineFolders, logins: Logins) -> Accounts | None:
     return None
 
 
-def read_volumes(description: Description, logins: Logins, found: Inspection) -> dict[str, restorer.Volume]:
+def read_volumes(
+    description: Description, logins: Logins, inspected: Inspection
+) -> dict[str, restorer.Volume]:
     """Return the nodes' volumes by name. A node that does not answer is added to `found.unreachable`."""
     volumes = {}
 
@@ -221,7 +236,7 @@ def read_volumes(description: Description, logins: Logins, found: Inspection) ->
         try:
             volumes[node.name] = logins.to(node).call(restorer.volume, name=node.name)
         except Refused as refused:
-            found.unreachable.setdefault(node.name, str(refused))
+            inspected.unreachable.setdefault(node.name, str(refused))
 
     logins.each(read, [node for node in description.of(Role.NODE) if node.ssh])
     return volumes

@@ -62,7 +62,8 @@ class Servers:
         self.facts = {name: facts[name] for name in names if name in facts}
 
     def prevailing(self, but: str = "") -> str:
-        """Return the release that most servers run, or would run if they were started."""
+        """Return the release that most servers run, or would run if they were started. `but` is not
+        counted."""
         in_use = (
             name
             for server_facts in self.facts.values()
@@ -71,14 +72,10 @@ class Servers:
         return _commonest(name for name in in_use if name != but)
 
     def find(self, name: str) -> Release | None:
-        return next(
-            (
-                server_facts["releases"][name]
-                for server_facts in self.facts.values()
-                if name in server_facts["releases"]
-            ),
-            None,
-        )
+        for server_facts in self.facts.values():
+            if name in server_facts["releases"]:
+                return server_facts["releases"][name]
+        return None
 
     def in_use(self) -> set[str]:
         """Return the releases that any server runs or has installed."""
@@ -91,13 +88,13 @@ class Servers:
     @property
     def number(self) -> int:
         """The number of the last upgrade or rollback; 0 if there has been none."""
-        return max((record["number"] for record in self._records()), default=0)
+        return max((record["number"] for record in self._upgrade_records()), default=0)
 
     @property
     def last_upgrade(self) -> Upgrade | None:
         """The record of the last upgrade; None if there has been none, or if a release was installed by other
         means since."""
-        last = max(self._records(), key=lambda record: record["number"], default=None)
+        last = max(self._upgrade_records(), key=lambda record: record["number"], default=None)
         return last if last and self.in_use() <= releases_in(last) else None
 
     def is_upgrading_to(self, name: str) -> bool:
@@ -107,27 +104,28 @@ class Servers:
 
     def was_missed_by(self, client: Facts) -> bool:
         """True if a client machine has another release because it was off for an upgrade or a rollback."""
-        last, server_facts = self.last_upgrade, client["last_upgrade"]
+        last = self.last_upgrade
+        client_record = client["last_upgrade"]
+        client_number = client_record["number"] if client_record else 0
         is_different = client["release"] not in ("", self.prevailing())
-        return (
-            is_different
-            and last is not None
-            and (server_facts["number"] if server_facts else 0) < last["number"]
-        )
+        return is_different and last is not None and client_number < last["number"]
 
     def upgrade_to(self, name: str) -> Upgrade:
         """Return the record for an upgrade to the release `name`. If a server still runs the release from
         which the last upgrade began, that release remains the rollback target, because no later release has
         worked on all servers. An upgrade to the rollback target counts as a rollback."""
-        last, number = self.last_upgrade, self.number + 1
-        if last is None or (last["after"] != name and last["before"] not in self._serving()):
+        last = self.last_upgrade
+        number = self.number + 1
+        if last is None or (last["after"] != name and last["before"] not in self._serving_releases()):
             before = self.prevailing(but=name)
-        elif (before := last["before"]) == name:
-            return {**last, "number": number}
+        else:
+            before = last["before"]
+            if before == name:
+                return {**last, "number": number}
         others = sorted(self.in_use() - {before, name})
         return Upgrade(before=before, after=name, number=number, others=others)
 
-    def _serving(self) -> set[str]:
+    def _serving_releases(self) -> set[str]:
         """Return the releases that the nodes and proxies run, or would run if they were started."""
         return {
             name
@@ -135,7 +133,7 @@ class Servers:
             for name in serving(releases_by_unit(server_facts)) or [server_facts["release"]]
         } - {""}
 
-    def _records(self) -> list[Upgrade]:
+    def _upgrade_records(self) -> list[Upgrade]:
         return [
             server_facts["last_upgrade"]
             for server_facts in self.facts.values()
@@ -153,7 +151,7 @@ def running_on(facts: Facts) -> list[str]:
 
 
 def releases_by_unit(facts: Facts) -> dict[str, str]:
-    return {unit: found["release"] for unit, found in facts["units"].items()}
+    return {unit: state["release"] for unit, state in facts["units"].items()}
 
 
 def serving(releases: Mapping[str, str]) -> set[str]:
@@ -189,7 +187,7 @@ def offer_for(choice: Choice, servers: Servers, directory: Path, *, has_new_mach
     if not is_chosen and ((release := servers.find(servers.prevailing())) or not has_new_machines):
         return Offer(release, upgrade=servers.last_upgrade)
     try:
-        processor = _commonest(own["processor"] for own in servers.facts.values())
+        processor = _commonest(facts["processor"] for facts in servers.facts.values())
         software = read_software(choice.source, is_pure=bool(choice.is_pure), processor=processor)
     except CertificatesRefused as refused:
         if is_chosen:

@@ -32,7 +32,7 @@ SYSTEMD_MIN: Final = 250
 PROCESSORS: Final = ("x86_64", "aarch64")
 THIS_COMPUTER: Final = "(this computer)"
 _PORTS: Final = {Role.NODE: (CLIENT_PORT, PEER_PORT), Role.PROXY: (PROXY_PORT,)}
-_SUPPORTED: Final = "use Debian 12 or later, Ubuntu 24.04 or later, or Amazon Linux 2023"
+_USE_SUPPORTED_SYSTEM: Final = "use Debian 12 or later, Ubuntu 24.04 or later, or Amazon Linux 2023"
 _GIVE_PRIVATE_ADDRESS: Final = (
     "give ",
     SETUP,
@@ -85,7 +85,7 @@ def expected_units(machine: Machine, description: Description) -> list[str]:
 def inspect(description: Description, logins: Logins, *, stands_in: bool) -> Inspection:
     """Inspect the machines that `logins` has opened. With `stands_in`, listen briefly on the ports of the
     servers that are not running, so that the paths to those ports can be tested too."""
-    found = Inspection()
+    inspected = Inspection()
     skews_s: dict[str, float] = {}
 
     def look_at(machine: Machine) -> None:
@@ -98,22 +98,22 @@ def inspect(description: Description, logins: Logins, *, stands_in: bool) -> Ins
                 is_stopped = {unit, NGINX_UNIT}.isdisjoint(facts["running"])
                 ports = _PORTS[machine.role] if stands_in and is_stopped else ()
                 for attempt in connection.call(inspection.listen, host=listening_host(machine), ports=ports):
-                    found.note_cannot_listen(machine.name, attempt)
-            found.renewals[machine.name] = connection.call(renewer.part)
-            found.facts[machine.name] = facts
+                    inspected.note_cannot_listen(machine.name, attempt)
+            inspected.renewals[machine.name] = connection.call(renewer.part)
+            inspected.facts[machine.name] = facts
         except Refused as refused:
-            found.unreachable[machine.name] = str(refused)
+            inspected.unreachable[machine.name] = str(refused)
 
     def release(machine: Machine) -> None:
         with suppress(Refused):  # the next request fails too
             logins.to(machine).call(inspection.release)
 
     logins.each(look_at, [machine for machine in description.machines if machine.ssh])
-    reached = [machine for machine in description.machines if machine.name in found.facts]
-    _try_paths(_needed_paths(description, reached, found), logins, found)
+    reached = [machine for machine in description.machines if machine.name in inspected.facts]
+    _try_paths(_needed_paths(description, reached, inspected), logins, inspected)
     logins.each(release, reached)
-    found.problems += _clocks(skews_s)
-    return found
+    inspected.problems += _clock_problems(skews_s)
+    return inspected
 
 
 def unfitness(machine: Machine, facts: Facts) -> Iterator[Problem]:
@@ -122,12 +122,12 @@ def unfitness(machine: Machine, facts: Facts) -> Iterator[Problem]:
     if facts["processor"] not in PROCESSORS:
         yield Problem(name, f"its processor is {facts['processor']}", "use x86-64 or ARM64")
     if facts["systemd"] < SYSTEMD_MIN:
-        has = (
+        defect = (
             f"has systemd {facts['systemd']}, not {SYSTEMD_MIN}"
             if facts["systemd"]
             else "does not run systemd"
         )
-        yield Problem(name, f"{system} {has}", _SUPPORTED)
+        yield Problem(name, f"{system} {defect}", _USE_SUPPORTED_SYSTEM)
     if facts["memory_mib"] < MEMORY_MIN_MIB:
         yield Problem(
             name, f"it has {facts['memory_mib']} MiB of memory", "use a machine with 512 MiB or more"
@@ -147,8 +147,9 @@ def lacks_memory_for_updates(facts: Facts) -> bool:
 def shared_destinations(machines: Sequence[Machine]) -> Iterator[Problem]:
     """Yield a problem for each machine whose SSH destination is shared with another machine, because one host
     would get both folders."""
-    for machine in (machine for machine in machines if machine.ssh):
-        if others := [other.name for other in machines if other.ssh == machine.ssh and other != machine]:
+    for machine in machines:
+        others = [other.name for other in machines if other.ssh == machine.ssh and other != machine]
+        if machine.ssh and others:
             problem = f"it shares the SSH address {machine.ssh} with {', '.join(others)}"
             yield Problem(
                 machine.name,
@@ -162,26 +163,32 @@ def _skew_s(asked_at: float, machine_time: float, answered_at: float) -> float:
     return max(0.0, machine_time - answered_at) + min(0.0, machine_time - asked_at)
 
 
-def _clocks(skews_s: Mapping[str, float]) -> Iterator[Problem]:
-    wrong = {name: skew_s for name, skew_s in skews_s.items() if abs(skew_s) > CLOCK_SKEW_MAX_S}
-    if wrong and len(wrong) == len(skews_s) and max(wrong.values()) - min(wrong.values()) < CLOCK_SKEW_MAX_S:
-        problem = f"its clock is {_difference(-max(wrong.values()))} the machines' clocks"
+def _clock_problems(skews_s: Mapping[str, float]) -> Iterator[Problem]:
+    large_skews_s = {name: skew_s for name, skew_s in skews_s.items() if abs(skew_s) > CLOCK_SKEW_MAX_S}
+    if (
+        large_skews_s
+        and len(large_skews_s) == len(skews_s)
+        and max(large_skews_s.values()) - min(large_skews_s.values()) < CLOCK_SKEW_MAX_S
+    ):
+        problem = f"its clock is {_describe_skew(-max(large_skews_s.values()))} the machines' clocks"
         yield Problem(THIS_COMPUTER, problem, ("correct it, and run ", SETUP, " again"))
         return
-    for name, skew_s in sorted(wrong.items()):
-        problem = f"its clock is {_difference(skew_s)} this computer's, so certificates may look invalid"
+    for name, skew_s in sorted(large_skews_s.items()):
+        problem = f"its clock is {_describe_skew(skew_s)} this computer's, so certificates may look invalid"
         yield Problem(name, problem, "synchronize it, for example with `timedatectl set-ntp true`")
 
 
-def _difference(skew_s: float) -> str:
+def _describe_skew(skew_s: float) -> str:
     return f"{abs(skew_s) / 60:.0f} minutes {'ahead of' if skew_s > 0 else 'behind'}"
 
 
-def _needed_paths(description: Description, reached: Sequence[Machine], found: Inspection) -> list[_Path]:
+def _needed_paths(description: Description, reached: Sequence[Machine], inspected: Inspection) -> list[_Path]:
     """Return the connections that must work between the machines. Each target also connects to its own port,
     which shows whether anything listens there."""
     paths = []
-    for target in (machine for machine in reached if machine.name not in found.misaddressed):
+    for target in reached:
+        if target.name in inspected.misaddressed:
+            continue
         for source in reached:
             ports = list(_PORTS.get(target.role, ()))
             if source.role is not Role.NODE and PEER_PORT in ports:
@@ -189,12 +196,12 @@ def _needed_paths(description: Description, reached: Sequence[Machine], found: I
             if source.role is Role.CLIENT and target.role is Role.NODE and description.of(Role.PROXY):
                 ports.remove(CLIENT_PORT)
             if description.renew_on and source.name in (description.renew_on, target.name):
-                ports.append(found.facts[target.name]["ssh_port"])
+                ports.append(inspected.facts[target.name]["ssh_port"])
             paths += [_Path(source, target, port) for port in ports]
     return paths
 
 
-def _try_paths(paths: Sequence[_Path], logins: Logins, found: Inspection) -> None:
+def _try_paths(paths: Sequence[_Path], logins: Logins, inspected: Inspection) -> None:
     results: dict[_Path, Attempt] = {}
 
     def probe_from(source: Machine) -> None:
@@ -206,22 +213,30 @@ def _try_paths(paths: Sequence[_Path], logins: Logins, found: Inspection) -> Non
             )
 
     logins.each(probe_from, {path.source for path in paths})
-    sources: defaultdict[tuple[str, str, int, str, str], list[str]] = defaultdict(list)
-    working: set[str] = set()
+    # The key is the machine to report, the target, the port, the error and its text.
+    sources_by_failure: defaultdict[tuple[str, str, int, str, str], list[str]] = defaultdict(list)
+    with_working_peer: set[str] = set()
     open_paths = {path for path, attempt in results.items() if not attempt["error"]}
-    for path in (path for path in paths if path in results and path.source != path.target):
+    for path in paths:
+        if path not in results or path.source == path.target:
+            continue
         source, target = path.source.name, path.target.name
         error, text = results[path]["error"], results[path]["text"]
         is_down = error == "ECONNREFUSED" and path._replace(source=path.target) not in open_paths
         if error and not is_down:
             # If a new machine cannot reach a configured one, report the problem for the new machine.
-            is_source_new = found.facts[target]["is_configured"] and not found.facts[source]["is_configured"]
-            sources[source if is_source_new else target, target, path.port, error, text].append(source)
+            is_source_new = (
+                inspected.facts[target]["is_configured"] and not inspected.facts[source]["is_configured"]
+            )
+            subject = source if is_source_new else target
+            sources_by_failure[subject, target, path.port, error, text].append(source)
         elif path.port == PEER_PORT:
-            working |= {source, target}
-    found.cut_off = {target for _, target, port, _, _ in sources if port == PEER_PORT} - working
-    for (subject, target, port, error, text), names in sources.items():
+            with_working_peer |= {source, target}
+    inspected.cut_off = {
+        target for _, target, port, _, _ in sources_by_failure if port == PEER_PORT
+    } - with_working_peer
+    for (subject, target, port, error, text), names in sources_by_failure.items():
         problem = f"{', '.join(names)} cannot reach {target} on port {port} ({text})"
         is_blocked = error in _FIREWALL_ERRORS
         remedy = "allow it in the security group or firewall" if is_blocked else "check its address"
-        found.problems.append(Problem(subject, problem, remedy))
+        inspected.problems.append(Problem(subject, problem, remedy))

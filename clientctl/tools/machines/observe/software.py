@@ -55,9 +55,13 @@ def read_software(path: Path | None, *, is_pure: bool = False, processor: str = 
         return _read_checkout(path, processor or "x86_64", is_pure=is_pure)
     content = b"" if path.is_dir() or path.stat().st_size > BYTES_MAX else path.read_bytes()
     if content.startswith(releases.PACKAGE_SIGNATURE):
-        kind, files, top = Kind.PACKAGE, _files_of_package(content), r"\./usr/lib/raftd"
+        kind = Kind.PACKAGE
+        files = _files_of_package(content)
+        top = r"\./usr/lib/raftd"
     else:
-        kind, files, top = Kind.ARCHIVE, content, r"\d[^/]*"
+        kind = Kind.ARCHIVE
+        files = content
+        top = r"\d[^/]*"
     patterns = ("release", "copyright", rf"lib/[^/]+/site-packages/{LOG_ENTRY_MODULE}")
     label, notices, module = source.texts_in(files, (f"{top}/{pattern}" for pattern in patterns))
     if not (found := re.fullmatch(r"(\S+-\w+) (\w+)\n", label)):

@@ -25,9 +25,11 @@ from clientctl.tools.machines.system_python.host import Refused, decoded, read_t
 from clientctl.tools.machines.system_python.systemd import Systemd
 
 _CA_FILES: Final = ("client-ca.crt", "peer-ca.crt", "server-ca.crt", "operator/server-ca.crt")
-_LISTS: Final = {"client.crl": "client-ca.crt", "peer.crl": "peer-ca.crt"}
-_PAIRS: Final = {f"{kind}.key": f"{kind}.crt" for kind in ("client", "peer", "server", "operator/client")}
-NAMES: Final = (*_CA_FILES, *_LISTS, *(name for pair in _PAIRS.items() for name in pair))
+_CA_BY_LIST: Final = {"client.crl": "client-ca.crt", "peer.crl": "peer-ca.crt"}
+_CERTIFICATE_BY_KEY: Final = {
+    f"{kind}.key": f"{kind}.crt" for kind in ("client", "peer", "server", "operator/client")
+}
+NAMES: Final = (*_CA_FILES, *_CA_BY_LIST, *(name for pair in _CERTIFICATE_BY_KEY.items() for name in pair))
 """The files that are installed, in this order. A program that reads a new key before its certificate is
 installed sees the mismatch, and retries."""
 ARCHIVE_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -54,20 +56,22 @@ class _Verdict(Enum):
 
 def _judge(installed: Mapping[str, str], offered: Mapping[str, str]) -> dict[str, _Verdict]:
     """Return the verdict on each of `NAMES`."""
-    new = {**installed, **offered}
+    resulting = {**installed, **offered}
     verdicts = {
-        name: _Verdict.UNCHANGED if new[name] == installed[name] else _Verdict.INSTALL for name in NAMES
+        name: _Verdict.UNCHANGED if resulting[name] == installed[name] else _Verdict.INSTALL for name in NAMES
     }
-    for name, ca in _LISTS.items():
-        if drops_revocations(new[ca], installed[name], new[name]):
+    for name, ca in _CA_BY_LIST.items():
+        if drops_revocations(resulting[ca], installed[name], resulting[name]):
             verdicts[name], verdicts[ca] = _Verdict.DROPS_REVOCATIONS, _Verdict.COUNTERPART_KEPT
         # If nothing is revoked, a damaged list drops no revocation, so it needs a check of its own.
-        elif lists_by(new[ca], installed[name]) and not lists_by(new[ca], new[name]):
+        elif lists_by(resulting[ca], installed[name]) and not lists_by(resulting[ca], resulting[name]):
             verdicts[name] = _Verdict.DAMAGED
-    for key, certificate in _PAIRS.items():
-        if (key in offered or certificate in offered) and not _matches_key(new[certificate], new[key]):
+    for key, certificate in _CERTIFICATE_BY_KEY.items():
+        if (key in offered or certificate in offered) and not _matches_key(
+            resulting[certificate], resulting[key]
+        ):
             verdicts[key], verdicts[certificate] = _Verdict.KEY_MISMATCH, _Verdict.COUNTERPART_KEPT
-        if _is_newer(installed[certificate], new[certificate]):
+        if _is_newer(installed[certificate], resulting[certificate]):
             verdicts[certificate] = _Verdict.INSTALLED_IS_NEWER
     return verdicts
 
@@ -80,16 +84,17 @@ class CertificateFiles:
         self._tls, self._operator = tls, operator
         self._offered = {name: offered[name] for name in NAMES if name in offered}
         self.installed = {name: read_text(self.path(name)) or "" for name in NAMES}
-        old, new = self.installed, self.installed | self._offered
+        old = self.installed
+        new = self.installed | self._offered
         self.foreign = [name for name in _CA_FILES if are_foreign(old[name], new[name])]
         """The offered CA files that have no CA key in common with the installed ones."""
         self._verdicts = _judge(self.installed, self._offered)
-        self.shrinking = self._names(_Verdict.DROPS_REVOCATIONS)
-        self.newer = self._names(_Verdict.INSTALLED_IS_NEWER)
-        self.changed = self._names(_Verdict.INSTALL)
+        self.shrinking = self._names_with(_Verdict.DROPS_REVOCATIONS)
+        self.newer = self._names_with(_Verdict.INSTALLED_IS_NEWER)
+        self.changed = self._names_with(_Verdict.INSTALL)
         """What `install` writes."""
 
-    def _names(self, verdict: _Verdict) -> list[str]:
+    def _names_with(self, verdict: _Verdict) -> list[str]:
         return [name for name in NAMES if self._verdicts[name] is verdict]
 
     def path(self, name: str) -> Path:
@@ -105,7 +110,7 @@ class CertificateFiles:
                 f"cluster's own directory or, if you mean to replace the CAs, first delete {paths}"
             )
         for name in self.changed:
-            is_key = name in _PAIRS
+            is_key = name in _CERTIFICATE_BY_KEY
             write_text(
                 self.path(name), self._offered[name], 0o640 if is_key else 0o644, group if is_key else ""
             )
@@ -113,18 +118,21 @@ class CertificateFiles:
     def mismatches(self) -> list[str]:
         """Name the files that are left out because a service could not start with them."""
         return [
-            *(f"{_PAIRS[key]} does not match the key {key}" for key in self._names(_Verdict.KEY_MISMATCH)),
             *(
-                f"{name} is damaged, or not signed by {_LISTS[name]}"
-                for name in self._names(_Verdict.DAMAGED)
+                f"{_CERTIFICATE_BY_KEY[key]} does not match the key {key}"
+                for key in self._names_with(_Verdict.KEY_MISMATCH)
+            ),
+            *(
+                f"{name} is damaged, or not signed by {_CA_BY_LIST[name]}"
+                for name in self._names_with(_Verdict.DAMAGED)
             ),
         ]
 
     def is_old_copy(self, name: str) -> bool:
         """True if the installed revocation list is from the same CAs as the offered list, and has all the
         offered list's revocations."""
-        ca_bundle = self._offered.get(_LISTS[name], "")
-        has_same_cas = self.installed[_LISTS[name]] == ca_bundle
+        ca_bundle = self._offered.get(_CA_BY_LIST[name], "")
+        has_same_cas = self.installed[_CA_BY_LIST[name]] == ca_bundle
         return has_same_cas and not drops_revocations(ca_bundle, self._offered[name], self.installed[name])
 
 
@@ -139,18 +147,20 @@ def _matches_key(certificate: str, key: str) -> bool:
 def _is_newer(installed: str, offered: str) -> bool:
     """True if the installed certificate is an extension of the offered one."""
     with suppress(ValueError):
-        old, new = (x509.load_pem_x509_certificate(pem.encode()) for pem in (installed, offered))
-        is_later = new.not_valid_before_utc.timestamp() <= old.not_valid_before_utc.timestamp() <= time.time()
-        lasts_longer = old.not_valid_after_utc > new.not_valid_after_utc
-        return old.public_key() == new.public_key() and is_later and lasts_longer
+        own, other = (x509.load_pem_x509_certificate(pem.encode()) for pem in (installed, offered))
+        own_start = own.not_valid_before_utc.timestamp()
+        starts_later = other.not_valid_before_utc.timestamp() <= own_start <= time.time()
+        lasts_longer = own.not_valid_after_utc > other.not_valid_after_utc
+        return own.public_key() == other.public_key() and starts_later and lasts_longer
     return False
 
 
-def _unpacked(stream: IO[bytes]) -> dict[str, str]:
+def _unpack_archive(stream: IO[bytes]) -> dict[str, str]:
     """Return the expected files of an archive. Raises Refused."""
     try:
         # A `deliver` that logs in with the renewal's key sends something else, and never ends its input.
-        tarfile.TarInfo.frombuf(header := stream.read(tarfile.BLOCKSIZE), "utf-8", "replace")
+        header = stream.read(tarfile.BLOCKSIZE)
+        tarfile.TarInfo.frombuf(header, "utf-8", "replace")
         content = header + stream.read(ARCHIVE_BYTES_MAX)
         if len(content) > ARCHIVE_BYTES_MAX:
             raise Refused(
@@ -184,7 +194,9 @@ def main(tls: str, operator: str) -> int:
     os.umask(0o022)
     try:
         offered = {
-            name: content for name, content in _unpacked(sys.stdin.buffer).items() if name not in _PAIRS
+            name: content
+            for name, content in _unpack_archive(sys.stdin.buffer).items()
+            if name not in _CERTIFICATE_BY_KEY
         }
         files = CertificateFiles(offered, Path(tls), Path(operator))
         files.install(group="")

@@ -50,7 +50,7 @@ class DataContents(TypedDict):
 
 
 def of_snapshot(path: str) -> SnapshotContents:
-    with _opened(Path(path)) as file:
+    with _open_snapshot(Path(path)) as file:
         meta = dict(file.rows(b"meta"))
         compacted = max(meta.get(key, b"")[:8] for key in (b"scheduledCompactRev", b"finishedCompactRev"))
         newest = compacted
@@ -72,7 +72,7 @@ def replace_buckets(path: str, buckets: HexBuckets) -> None:
     """Rewrite a snapshot. The result is the same on every machine."""
     source, target = Path(path), Path(f"{path}.new")
     checked_digest(source)  # the new digest would hide any damage
-    with _opened(source) as file, target.open("w+b") as written:
+    with _open_snapshot(source) as file, target.open("w+b") as written:
         rows: dict[bytes, Iterable[tuple[bytes, bytes]]] = {name: file.rows(name) for name in file.buckets()}
         rows |= {name.encode(): sorted(from_hex(bucket).items()) for name, bucket in buckets.items()}
         write_bolt(written, rows)
@@ -84,31 +84,33 @@ def replace_buckets(path: str, buckets: HexBuckets) -> None:
 def of_directories(paths: list[str]) -> dict[str, DataContents]:
     """Return the contents of each data directory that can be read, by path. This changes no file, and takes
     no lock."""
-    found = {}
+    contents_by_path = {}
     for path in paths:
         with suppress(lmdb.Error, OSError, ValueError, TypeError, IndexError):
-            cluster = _read_row(Path(path, "log.mdb"), b"meta", b"cluster")
-            row = _read_row(Path(path, "data.mdb"), b"state", b"policy")
-            has_auth, revision, users = msgpack.unpackb(row[:-_CRC_BYTES])[1:4] if row else (False, 0, [])
-            state = _read_row(Path(path, "data.mdb"), b"state", b"state")
-            cluster_id = msgpack.unpackb(msgpack.unpackb(cluster)[1])[1] if cluster else 0
-            found[path] = DataContents(
+            cluster_row = _read_row(Path(path, "log.mdb"), b"meta", b"cluster")
+            policy_row = _read_row(Path(path, "data.mdb"), b"state", b"policy")
+            has_auth, auth_revision, users = (
+                msgpack.unpackb(policy_row[:-_CRC_BYTES])[1:4] if policy_row else (False, 0, [])
+            )
+            state_row = _read_row(Path(path, "data.mdb"), b"state", b"state")
+            cluster_id = msgpack.unpackb(msgpack.unpackb(cluster_row)[1])[1] if cluster_row else 0
+            contents_by_path[path] = DataContents(
                 cluster_id=cluster_id if Path(path, "log.mdb").exists() else UNKNOWN,
                 written_ms=int(max(file.stat().st_mtime for file in Path(path).iterdir()) * 1000),
                 has_tables=Path(path, "data.mdb").exists(),
                 has_auth=has_auth,
-                revision=msgpack.unpackb(state[:-_CRC_BYTES])[1] if state else 0,
-                auth_revision=revision,
+                revision=msgpack.unpackb(state_row[:-_CRC_BYTES])[1] if state_row else 0,
+                auth_revision=auth_revision,
                 users=[user[0] for user in users],
             )
-    return found
+    return contents_by_path
 
 
 def format_level(path: str) -> int:
     """Return the format level in a data directory, as of its last flush; 0 if it cannot be read."""
     with suppress(lmdb.Error, OSError, ValueError, TypeError, IndexError):
-        if changed := _read_row(Path(path, "data.mdb"), b"state", b"members"):
-            membership = msgpack.unpackb(changed[:-_CRC_BYTES])[2]
+        if members_row := _read_row(Path(path, "data.mdb"), b"state", b"members"):
+            membership = msgpack.unpackb(members_row[:-_CRC_BYTES])[2]
         else:
             membership = msgpack.unpackb(_read_row(Path(path, "log.mdb"), b"meta", b"cluster"))[1]
         return int(msgpack.unpackb(membership)[_FORMAT_LEVEL_AT])
@@ -143,6 +145,6 @@ def _read_row(file: Path, table: bytes, key: bytes) -> Any:
             return view.get(key, db=tables.open_db(table, txn=view, create=False))
 
 
-def _opened(path: Path) -> BoltFile:
+def _open_snapshot(path: Path) -> BoltFile:
     size_bytes = path.stat().st_size
     return BoltFile(path, size_bytes - size_bytes % PAGE_BYTES)

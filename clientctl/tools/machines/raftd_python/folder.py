@@ -31,7 +31,8 @@ def read_folder(folder: Path) -> dict[str, str]:
 
 def stray_files(folder: Path) -> list[Path]:
     """Return the settings and certificates in a folder that are not sent, because their names are unknown."""
-    taken, suffixes = read_folder(folder), (".toml", *PEM_SUFFIXES)
+    taken = read_folder(folder)
+    suffixes = (".toml", *PEM_SUFFIXES)
     return [
         path for path in sorted(folder.glob("[!.]*")) if path.suffix in suffixes and path.name not in taken
     ]

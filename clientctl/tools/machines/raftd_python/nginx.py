@@ -38,7 +38,7 @@ MEMORY_PER_CLIENT_BYTES: Final = 128 * 1024
 NGINX_FILES: Final = 1024 * 1024
 """The most that Linux allows by default."""
 BACKLOG: Final = 4096
-_OWN_PORTS: Final = ("listen-metrics-urls", "listen-http-addr")
+_PORT_SETTINGS: Final = ("listen-metrics-urls", "listen-http-addr")
 _PORT: Final = re.compile(r"(?<=:)[1-9]\d*(?=/? *(,|$))")
 _COMMAND: Final = f"/usr/sbin/nginx -e stderr -c /etc/raftd/{CONFIGURATION_FILE}"
 UNIT: Final = f"""{HEADER}\
@@ -70,7 +70,7 @@ SystemCallErrorNumber=EPERM
 [Install]
 WantedBy=multi-user.target
 """
-_CONFIGURATION: Final = """\
+_CONFIGURATION_TEMPLATE: Final = """\
 {process}
 error_log stderr warn;
 # One for every two proxyd.
@@ -120,7 +120,7 @@ stream {{
     }}
 }}
 """
-_PROBE: Final = """
+_PROBE_TEMPLATE: Final = """
 # Prometheus scrapes this empty page to learn that NGINX runs.
 http {{
     access_log off;
@@ -153,12 +153,12 @@ pid /run/nginx.pid;"""
 
 def lack_of_memory(count: int, memory_mib: int) -> str:
     """Say why a machine is too small for this many proxyd, and what to do; nothing if it is not."""
-    if (fitting := memory_mib // MEMORY_PER_PROXYD_MIB) >= count:
+    if (fitting_count := memory_mib // MEMORY_PER_PROXYD_MIB) >= count:
         return ""
     return (
         f"it has {memory_mib} MiB of memory, and {count} proxyd processes need "
         f"{count * MEMORY_PER_PROXYD_MIB}; use a larger machine, or run `clientctl setup --nginx "
-        f"{fitting if fitting in COUNTS else 0}`"
+        f"{fitting_count if fitting_count in COUNTS else 0}`"
     )
 
 
@@ -168,9 +168,9 @@ def unit_settings(settings: str, count: int) -> str:
     text = f"{HEADER}[Unit]\nAfter={NGINX_UNIT}.service\n\n"
     text += f"[Service]\nEnvironment=RAFTD_MEMORY_SHARES={count}\n"
     values = tomllib.loads(settings)
-    logs = PurePosixPath(str(values.get("audit-log") or values.get("audit_log"))).parent
-    if re.fullmatch(r"/var/log/raftd(/[\w@-]+)*", str(logs)):
-        text += f"LogsDirectory={logs.relative_to('/var/log')}\n"
+    log_directory = PurePosixPath(str(values.get("audit-log") or values.get("audit_log"))).parent
+    if re.fullmatch(r"/var/log/raftd(/[\w@-]+)*", str(log_directory)):
+        text += f"LogsDirectory={log_directory.relative_to('/var/log')}\n"
     return text
 
 
@@ -184,27 +184,34 @@ def instance_settings(settings: str, index: int) -> str:
     """Return the text of proxyd.toml with the ports of one of `instances`. Raises ValueError."""
     if "proxy-protocol-networks" in (key.replace("_", "-") for key in tomllib.loads(settings)):
         raise ValueError("proxy-protocol-networks cannot be set behind NGINX, which expects no PROXY header")
-    own = {
-        key: value for key, value in tomllib.loads(settings).items() if key.replace("_", "-") in _OWN_PORTS
+    port_settings = {
+        key: value
+        for key, value in tomllib.loads(settings).items()
+        if key.replace("_", "-") in _PORT_SETTINGS
     }
-    texts = [str(item) for value in own.values() for item in (value if isinstance(value, list) else [value])]
-    offset = index * _stride({int(port[0]) for text in texts for port in _PORT.finditer(text)})
+    texts = [
+        str(item)
+        for value in port_settings.values()
+        for item in (value if isinstance(value, list) else [value])
+    ]
+    offset = index * _port_stride({int(port[0]) for text in texts for port in _PORT.finditer(text)})
 
     def shifted(value: object) -> object:
         if isinstance(value, list):
             return list(map(shifted, value))
         return _PORT.sub(lambda port: str(int(port[0]) + offset), str(value))
 
-    for key, value in own.items():
+    for key, value in port_settings.items():
         settings = with_value(settings, (key,), shifted(value))
-    fixed = {"listen-addr": f"127.0.0.1:{FIRST_PORT + index}"}
-    fixed |= {"proxy-protocol-networks": SOURCE_NETWORK, "siblings-dir": SIBLINGS_DIRECTORY}
-    for key, value in fixed.items():
-        settings = with_value(with_value(settings, (key.replace("-", "_"),), None), (key,), value)
+    fixed_settings = {"listen-addr": f"127.0.0.1:{FIRST_PORT + index}"}
+    fixed_settings |= {"proxy-protocol-networks": SOURCE_NETWORK, "siblings-dir": SIBLINGS_DIRECTORY}
+    for key, value in fixed_settings.items():
+        settings = with_value(settings, (key.replace("-", "_"),), None)  # remove the other spelling
+        settings = with_value(settings, (key,), value)
     return HEADER + settings
 
 
-def _stride(ports: set[int]) -> int:
+def _port_stride(ports: set[int]) -> int:
     """Return the smallest distance between the instances' ports at which no two of them coincide."""
     stride = 1
     while any(port + stride * index in ports for port in ports for index in range(1, max(COUNTS))):
@@ -227,23 +234,23 @@ def configuration(address: str, count: int) -> str:
     if address.startswith("0.0.0.0:") and read_text(Path("/proc/net/if_inet6")):
         addresses.append(address.replace("0.0.0.0", "[::]"))
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    text = _CONFIGURATION.format(
+    text = _CONFIGURATION_TEMPLATE.format(
         process="\n".join(
             [*(f"include {module};" for module in STREAM_MODULES), "pid /run/raftd-nginx/nginx.pid;"]
         ),
         access_log="syslog:server=unix:/dev/log,nohostname",
         log_prefix="",
-        **_fields(addresses, range(FIRST_PORT, FIRST_PORT + count), memory_bytes),
+        **_template_fields(addresses, range(FIRST_PORT, FIRST_PORT + count), memory_bytes),
     )
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = "\n".join(f"    {kind}_temp_path /run/raftd-nginx;" for kind in kinds)
-    return HEADER + text + _PROBE.format(port=PROBE_PORT, temporary=temporary)
+    return HEADER + text + _PROBE_TEMPLATE.format(port=PROBE_PORT, temporary=temporary)
 
 
 def example_configuration() -> str:
     """Return deploy/nginx/passthrough.conf, which suits two proxyd with any amount of memory."""
-    fields = _fields(["2379"], (23791, 23792), sys.maxsize)
-    return _EXAMPLE_HEADER + _CONFIGURATION.format(
+    fields = _template_fields(["2379"], (23791, 23792), sys.maxsize)
+    return _EXAMPLE_HEADER + _CONFIGURATION_TEMPLATE.format(
         process=_EXAMPLE_PROCESS.format_map(fields),
         access_log="/var/log/nginx/connections.log",
         log_prefix="$time_iso8601 ",
@@ -251,7 +258,7 @@ def example_configuration() -> str:
     )
 
 
-def _fields(addresses: Sequence[str], ports: Sequence[int], memory_bytes: int) -> dict[str, object]:
+def _template_fields(addresses: Sequence[str], ports: Sequence[int], memory_bytes: int) -> dict[str, object]:
     return {
         "workers": (len(ports) + 1) // 2,
         "connections": worker_connections(len(ports), memory_bytes),

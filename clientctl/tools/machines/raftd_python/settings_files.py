@@ -9,7 +9,7 @@ from clientctl.tools.machines.raftd_python.toml_text import with_value
 
 BACKUP_FILE: Final = "backup.env"
 _STATE: Final = "initial-cluster-state"
-_LISTS: Final = ("initial-cluster", "endpoints", _STATE)
+_MACHINE_LISTS: Final = ("initial-cluster", "endpoints", _STATE)
 """The settings that say where a server's cluster is. The folder's values always replace those on the
 machine."""
 _QUOTED: Final = r"""'[^']*'|"(?:[^"\\]|\\.)*\""""
@@ -22,18 +22,19 @@ _VARIABLE: Final = re.compile(
 def environment_of(text: str) -> dict[str, str]:
     """Return the variables of a backup.env, as systemd reads them. Raises ValueError for a line that it would
     skip or misread; the message reveals no value."""
-    variables, position = {}, 0
+    variables = {}
+    position = 0
     if stray := re.search("\r(?!\n)|\0", text):
         number = text.count("\n", 0, stray.start()) + 1
         raise ValueError(f"line {number}, has a control character, which systemd misreads: retype it")
     while position < len(text):
         number = text.count("\n", 0, position) + 1
-        if found := _VARIABLE.match(text, position):
+        if assignment := _VARIABLE.match(text, position):
             try:
-                variables[found[1]] = _value_of(found)
+                variables[assignment[1]] = _value_of(assignment)
             except ValueError as error:
                 raise ValueError(f"line {number}, {error}") from None
-            position = found.end()
+            position = assignment.end()
             continue
         line, _, _ = text[position:].partition("\n")
         if re.match(r"\s*export\s", line):
@@ -49,7 +50,9 @@ def environment_of(text: str) -> dict[str, str]:
 
 
 def _value_of(assignment: re.Match[str]) -> str:
-    name, quoted, rest = assignment[1], assignment[2], assignment[3].lstrip(" \t")
+    name = assignment[1]
+    quoted = assignment[2]
+    rest = assignment[3].lstrip(" \t")
     if "\r\n" in quoted + rest or rest.endswith("\\\r"):
         raise ValueError("has a value that continues after a Windows line ending: join its lines")
     pieces = re.findall(r"\\.|.", rest, re.DOTALL)
@@ -73,7 +76,7 @@ def _unquoted(text: str) -> str:
 def backup_url(text: str) -> str:
     """Return the URL in the text of a backup.env, whatever is wrong with its other lines."""
     with suppress(ValueError):
-        return environment_of(_variables(text).get("BACKUP_URL", "")).get("BACKUP_URL", "")
+        return environment_of(_assignments_by_name(text).get("BACKUP_URL", "")).get("BACKUP_URL", "")
     return ""
 
 
@@ -83,7 +86,8 @@ def with_backup_url(text: str, url: str) -> str:
 
 def with_variable(text: str, name: str, value: str) -> str:
     """Return the text of a backup.env with this value, or without the variable if the value is empty."""
-    return _merged_variables(text, _variables(text).get(name, ""), value and f"{name}={value}")
+    assignment = f"{name}={value}" if value else ""
+    return _merged_variables(text, delivered=_assignments_by_name(text).get(name, ""), wanted=assignment)
 
 
 def without_bootstrap(text: str) -> str:
@@ -101,52 +105,53 @@ def merged(name: str, installed: str, delivered: str, wanted: str) -> str:
     before, after = tomllib.loads(delivered), tomllib.loads(wanted)
     spellings = {key.replace("_", "-"): key for key in tomllib.loads(installed)}
     for key in {**before, **after}:
-        if key in _LISTS or before.get(key) != after.get(key):
+        if key in _MACHINE_LISTS or before.get(key) != after.get(key):
             installed = with_value(installed, (spellings.get(key, key),), after.get(key))
-    merged, key = tomllib.loads(installed), "initial-advertise-peer-urls"
-    if key in after and (own := merged.get(key, merged.get("listen-peer-urls"))) != after[key]:
-        raise ValueError(f"its peer URL is {own}, but the other nodes are told {after[key]}")
+    settings = tomllib.loads(installed)
+    key = "initial-advertise-peer-urls"
+    if key in after and (own_url := settings.get(key, settings.get("listen-peer-urls"))) != after[key]:
+        raise ValueError(f"its peer URL is {own_url}, but the other nodes are told {after[key]}")
     return installed
 
 
 def _merged_variables(installed: str, delivered: str, wanted: str) -> str:
     """Like `merged`, for an environment file."""
-    present, before, after = map(_variables, (installed, delivered, wanted))
+    present, before, after = map(_assignments_by_name, (installed, delivered, wanted))
     changed = {
         name: f"{after[name]}\n" if name in after else ""
         for name in before | after
         if before.get(name) != after.get(name)
     }
-    text = _VARIABLE.sub(lambda found: changed.get(found[1], found[0]), installed)
+    text = _VARIABLE.sub(lambda match: changed.get(match[1], match[0]), installed)
     added = "".join(line for name, line in changed.items() if name not in present)
     return text + ("\n" if added and text and not text.endswith("\n") else "") + added
 
 
-def _variables(text: str) -> dict[str, str]:
-    return {found[1]: found[0].rstrip() for found in _VARIABLE.finditer(text)}
+def _assignments_by_name(text: str) -> dict[str, str]:
+    return {match[1]: match[0].rstrip() for match in _VARIABLE.finditer(text)}
 
 
 def differences(name: str, installed: str, wanted: str) -> list[str]:
     """Return the settings of `wanted` that the installed text lacks, or has with another value."""
     if installed == wanted:
         return []
-    own, given = (
-        _variables(text)
+    installed_values, wanted_values = (
+        _assignments_by_name(text)
         if name == BACKUP_FILE
         else {key.replace("_", "-"): value for key, value in tomllib.loads(text).items()}
         for text in (installed, wanted)
     )
-    return [key for key in given if own.get(key) != given[key]]
+    return [key for key in wanted_values if installed_values.get(key) != wanted_values[key]]
 
 
 def differs_only_in_machines(installed: str, text: str) -> bool:
-    """True if two TOML texts differ at most in the settings in `_LISTS`."""
-    lists = dict.fromkeys(_LISTS)
+    """True if two TOML texts differ at most in the settings in `_MACHINE_LISTS`."""
+    lists = dict.fromkeys(_MACHINE_LISTS)
     return tomllib.loads(installed) | lists == tomllib.loads(text) | lists
 
 
 def adds_members(installed: str, text: str) -> bool:
-    listed, wanted = (
+    installed_members, wanted_members = (
         set(str(tomllib.loads(toml).get("initial-cluster")).split(",")) for toml in (installed, text)
     )
-    return not wanted <= listed
+    return not wanted_members <= installed_members

@@ -75,7 +75,7 @@ class Restore(Delivery):
         # would drop the writes made in between.
         self._is_finishing = self.is_done
         if self.is_done:
-            for node in self._nodes():
+            for node in self._participating_nodes():
                 with self.outcomes.catching(node.name):
                     self._call(restorer.finish, node, number=self._record["id"])
 
@@ -83,20 +83,20 @@ class Restore(Delivery):
         """Say where an interrupted `apply` has left the cluster."""
         if self._is_finishing:
             return (
-                f"the data is in place; run {self._seen.mention('deliver')}, which shows whether anything "
-                "is left to do"
+                f"the data is in place; run {self._observation.mention('deliver')}, which shows whether "
+                "anything is left to do"
             )
-        if self._has_stopped_nodes or self._seen.unfinished_restore:
-            return self._unfinished
+        if self._has_stopped_nodes or self._observation.unfinished_restore:
+            return self._unfinished_text
         return (
             "no node was stopped, and the cluster still has its data; run the same command again to restore"
         )
 
     @property
-    def _unfinished(self) -> str:
+    def _unfinished_text(self) -> str:
         if self._source.command == planning.UNDO:
             return "the undo is unfinished; run the same command again"
-        undo = self._seen.mention("restore", planning.UNDO)
+        undo = self._observation.mention("restore", planning.UNDO)
         return f"the restore is unfinished; run the same command again, or {undo}"
 
     def _fall_back_if_failed(self, phase: Phase) -> None:
@@ -106,12 +106,12 @@ class Restore(Delivery):
     def _make_plan(self) -> Plan:
         if (delivery := super()._make_plan()).refusal:
             return delivery
-        seen = self._seen = self._with_contents()
+        seen = self._observation = self._observe_contents()
         try:
             nodes = planning.choose_nodes(seen, delivery)
             digest = self._snapshot.digest if self._snapshot else ""
             self._record = planning.choose_record(seen, nodes, self._source.command, digest, int(time.time()))
-            bare = delivery.names_in(Phase.INSTALL_SOFTWARE)
+            awaiting_software = delivery.names_in(Phase.INSTALL_SOFTWARE)
             if not planning.needs_snapshot(self._record):
                 copies = planning.resulting_data(seen, self._record)
                 is_in_use = seen.cluster.leader is not None and planning.is_in_place(seen, self._record)
@@ -120,24 +120,25 @@ class Restore(Delivery):
                     delivery = replace(delivery, steps=[*delivery.steps, ENABLE_AUTH])
             elif self._source.command == planning.UNDO:
                 self._snapshot = self._snapshot or self._read_earlier_data()
-                self._checked_snapshot()
+                self._prepare_snapshot()
             elif self._snapshot or not any(
-                reader.name in bare for reader in observation.readers_of_backup(seen)
+                reader.name in awaiting_software for reader in observation.readers_of_backup(seen)
             ):
-                self._checked_snapshot()
+                self._prepare_snapshot()
         except InvalidSetup as error:
             return Plan(problems=delivery.problems, refusal=f"nothing was changed: {error}")
         delivery = replace(delivery, notes=self._adoption.notes if self._adoption else ())
         return planning.plan_restore(seen, delivery, self._record, self._snapshot)
 
-    def _with_contents(self) -> Observation:
+    def _observe_contents(self) -> Observation:
         """Return the observation with what only a restore needs to know."""
-        seen, data = self._seen, {}
-        for found in self._logins.each(
+        seen = self._observation
+        data = {}
+        for node_data in self._logins.each(
             lambda node: observation.of_node(self._logins.to(node), node.name, seen.volumes[node.name]),
             [node for node in seen.in_service if node.name in seen.volumes],
         ):
-            data.update(found)
+            data.update(node_data)
         return adoption.with_evidence_of_auth(replace(seen, data=data))
 
     def _phases(self) -> Phases:
@@ -148,76 +149,81 @@ class Restore(Delivery):
             Phase.AWAIT_CLUSTER: lambda _: self._await_cluster(),
         }
 
-    def _checked_snapshot(self) -> tuple[observation.Snapshot, adoption.Adoption]:
+    def _prepare_snapshot(self) -> tuple[observation.Snapshot, adoption.Adoption]:
         """Return the snapshot, which is made at the first call. Raises InvalidSetup."""
         snapshot = self._snapshot = self._snapshot or self._read_backup()
-        planning.check_space(self._seen.volumes, self._record, snapshot)
+        planning.check_space(self._observation.volumes, self._record, snapshot)
         self._record["title"] = snapshot.title
-        self._adoption = adoption.of_snapshot(self._seen, self._options, snapshot)
+        self._adoption = adoption.of_snapshot(self._observation, self._options, snapshot)
         return snapshot, self._adoption
 
     def _read_earlier_data(self) -> observation.Snapshot:
         """Return a snapshot of the data from before the restore. Of the nodes' copies, take the one with the
         newest log, as an election would. Raises InvalidSetup."""
-        seen, copies = self._seen, planning.earlier_copies(self._seen, self._record)
-        nodes = [node for node in self._nodes() if node.name in copies]
-        found: dict[str, tuple[list[int], observation.Snapshot]] = {}
+        seen = self._observation
+        copies = planning.earlier_copies(self._observation, self._record)
+        nodes = [node for node in self._participating_nodes() if node.name in copies]
+        snapshots_by_node: dict[str, tuple[list[int], observation.Snapshot]] = {}  # with the log position
         failures: list[str] = []
 
         def read(node: Machine) -> None:
             name, title = node.name, self._record["title"]
             try:
-                found[name] = observation.of_earlier_data(
+                snapshots_by_node[name] = observation.of_earlier_data(
                     self._logins.to(node), name, copies[name], title, self._progress_of(node)
                 )
             except Refused as refused:
                 failures.append(f"on {name}, {refused}")
 
         self._logins.each(read, nodes)
-        if not found:
+        if not snapshots_by_node:
             raise InvalidSetup("; ".join(sorted(failures)))
-        newest, volumes = max(sorted(found), key=lambda name: found[name][0]), dict(seen.volumes)
+        newest_name = max(sorted(snapshots_by_node), key=lambda name: snapshots_by_node[name][0])
+        volumes = dict(seen.volumes)
         for node in nodes:
             with suppress(Refused):  # the next step there reports a lost connection
-                if node.name != newest:
+                if node.name != newest_name:
                     self._logins.to(node).call(
                         restorer.drop_extracted, path=restorer.earlier_snapshot(node.name)
                     )
                 volumes[node.name] = self._call(restorer.volume, node)
-        self._seen, warnings = replace(seen, volumes=volumes), sorted(failures)
-        if len(found) <= len(seen.description.of(Role.NODE)) // 2:
+        self._observation, warnings = replace(seen, volumes=volumes), sorted(failures)
+        if len(snapshots_by_node) <= len(seen.description.of(Role.NODE)) // 2:
             warnings.append(
-                f"the earlier data is only on {', '.join(sorted(found))}, and may be missing the most "
-                "recent writes"
+                f"the earlier data is only on {', '.join(sorted(snapshots_by_node))}, and may be missing the "
+                "most recent writes"
             )
         written_ms = max(
-            (seen.data[path]["written_ms"] for path in copies[newest] if path in seen.data), default=0
+            (seen.data[path]["written_ms"] for path in copies[newest_name] if path in seen.data), default=0
         )
-        return found[newest][1]._replace(warnings=warnings, time_ms=written_ms)
+        return snapshots_by_node[newest_name][1]._replace(warnings=warnings, time_ms=written_ms)
 
     def _read_backup(self) -> observation.Snapshot:
         """Build the snapshot from the backup, on the first machine that can read the backup. Raises
         InvalidSetup."""
-        folder, failures = self._directory / self._description.backup_on, dict[str, str]()
-        for reader in observation.readers_of_backup(self._seen):
+        folder = self._directory / self._description.backup_on
+        readers_by_error = dict[str, str]()
+        for reader in observation.readers_of_backup(self._observation):
             try:
                 snapshot = observation.of_backup(
                     self._logins.to(reader), folder, self._source.flags, self._progress_of(reader)
                 )
-                if reader.name in self._seen.volumes:  # the snapshot may have taken some of a node's space
-                    volumes = {**self._seen.volumes, reader.name: self._call(restorer.volume, reader)}
-                    self._seen = replace(self._seen, volumes=volumes)
+                if (
+                    reader.name in self._observation.volumes
+                ):  # the snapshot may have taken some of a node's space
+                    volumes = {**self._observation.volumes, reader.name: self._call(restorer.volume, reader)}
+                    self._observation = replace(self._observation, volumes=volumes)
                 return snapshot
             except Refused as refused:
-                failures.setdefault(str(refused), reader.name)
-        said = "; ".join(f"on {name}, {failure}" for failure, name in failures.items())
-        if self._description.backup_on not in failures.values():
-            said += (
+                readers_by_error.setdefault(str(refused), reader.name)
+        message = "; ".join(f"on {name}, {failure}" for failure, name in readers_by_error.items())
+        if self._description.backup_on not in readers_by_error.values():
+            message += (
                 f"; if only {folder.name} had access, add credentials to {folder}/backup.env, "
                 f"or run `clientctl backup restore {self._description.backup} FILE` where you have access, "
-                f"and {self._seen.mention('restore', 'FILE')}"
+                f"and {self._observation.mention('restore', 'FILE')}"
             )
-        raise InvalidSetup(said)
+        raise InvalidSetup(message)
 
     # The phases. These methods may raise Blocked.
 
@@ -227,92 +233,98 @@ class Restore(Delivery):
         argv.append(f"--initial-cluster={members}")
 
         def stage(node: Machine) -> None:
-            if adopted.buckets:
+            if snapshot_adoption.buckets:
                 path = restorer.received_snapshot(node.name, self._record["id"])
-                remote.call_installed(self._logins.to(node), contents.replace_buckets, path, adopted.buckets)
-            ended = self._call(restorer.stage, node, record=self._record_of(node), argv=argv)
-            observation.check_exit(ended, "restoring the snapshot")
+                remote.call_installed(
+                    self._logins.to(node), contents.replace_buckets, path, snapshot_adoption.buckets
+                )
+            result = self._call(restorer.stage, node, record=self._record_of(node), argv=argv)
+            observation.check_exit(result, "restoring the snapshot")
 
         try:
-            snapshot, adopted = self._checked_snapshot()
+            snapshot, snapshot_adoption = self._prepare_snapshot()
             if not self.plan.notes:
-                for note in adopted.notes:
+                for note in snapshot_adoption.notes:
                     self._progress(f"{note}.")
-            for warning in (warning for warning in snapshot.warnings if warning not in self.plan.warnings):
-                self._progress(f"Warning: {warning}.")
-            self._on_all(partial(self._call, restorer.discard), nodes)
-            self._copy(snapshot, nodes)
-            self._on_all(stage, nodes)
+            for warning in snapshot.warnings:
+                if warning not in self.plan.warnings:
+                    self._progress(f"Warning: {warning}.")
+            self._call_all_or_block(partial(self._call, restorer.discard), nodes)
+            self._copy_snapshot(snapshot, nodes)
+            self._call_all_or_block(stage, nodes)
         except (Blocked, InvalidSetup, Refused, OSError) as error:
             for node in nodes:
                 with suppress(Refused):  # the next restore deletes it
                     self._call(restorer.discard, node)
             raise Blocked(f"no node was stopped: {error}") from None
 
-    def _copy(self, snapshot: observation.Snapshot, nodes: Sequence[Machine]) -> None:
+    def _copy_snapshot(self, snapshot: observation.Snapshot, nodes: Sequence[Machine]) -> None:
         """Relay the snapshot through this computer's memory: the machines cannot log in to each other."""
-        tell_at, size_bytes = time.monotonic(), snapshot.size_bytes
+        next_report_at = time.monotonic()
+        size_bytes = snapshot.size_bytes
         for offset in range(0, size_bytes, restorer.CHUNK_BYTES):
-            if time.monotonic() >= tell_at:
+            if time.monotonic() >= next_report_at:
                 self._progress(
                     f"copying the snapshot: {100 * offset // size_bytes} % of {format_size(size_bytes)}"
                 )
-                tell_at = time.monotonic() + PROGRESS_INTERVAL_S
+                next_report_at = time.monotonic() + PROGRESS_INTERVAL_S
             chunk = snapshot.read_chunk(offset)
-            self._on_all(partial(self._call, restorer.receive, number=self._record["id"], chunk=chunk), nodes)
+            self._call_all_or_block(
+                partial(self._call, restorer.receive, number=self._record["id"], chunk=chunk), nodes
+            )
 
     def _stop(self, nodes: Sequence[Machine]) -> None:
         def stop(node: Machine) -> None:
-            if node in self._nodes():
+            if node in self._participating_nodes():
                 self._call(restorer.stop, node, record=self._record_of(node))
-            elif self._seen.claims[node.name]["has_data"]:
+            elif self._observation.claims[node.name]["has_data"]:
                 self._logins.to(node).call(removal.stop, services=[f"raftd@{node.name}"])
 
         self._has_stopped_nodes = True
         if nodes:
             self._progress("stopping the nodes")
-        self._on_all(stop, nodes, self._unfinished)
+        self._call_all_or_block(stop, nodes, self._unfinished_text)
 
     def _switch(self, nodes: Sequence[Machine]) -> None:
         def switch(node: Machine) -> None:
             self._call(restorer.switch, node, number=self._record["id"])
-            if self._record_of(node)["incoming"] and self._seen.claims[node.name]["has_data"]:
+            if self._record_of(node)["incoming"] and self._observation.claims[node.name]["has_data"]:
                 self.outcomes.note(
                     node.name, f"moved its data to {restorer.earlier_data(node.name, self._record['id'])}"
                 )
 
         self._progress("replacing the nodes' data")
-        self._on_all(switch, nodes, self._unfinished)
+        self._call_all_or_block(switch, nodes, self._unfinished_text)
 
     def _start(self, machines: Sequence[Machine]) -> None:
         self._lineage_began_at = time.monotonic()
         if planning.puts_back(self._record):
-            self._note_done()  # the earlier cluster may have been unable to serve
+            self._mark_done()  # the earlier cluster may have been unable to serve
         self._progress("starting the nodes")
         super()._start(machines)
 
     def _await_cluster(self) -> None:
         self._progress("waiting for the restored cluster")
         try:
-            trio.run(until_healthy, self._client(), self._wait_s)
+            trio.run(until_healthy, self._operator_client(), self._wait_s)
         except Blocked as blocked:
-            raise Blocked(f"{blocked}; {self._unfinished}") from None
-        self._note_done()
+            raise Blocked(f"{blocked}; {self._unfinished_text}") from None
+        self._mark_done()
 
-    def _note_done(self) -> None:
+    def _mark_done(self) -> None:
         self.is_done = True
         self._folders.mark_bootstrapped()
         self.outcomes.note(CLUSTER, f"has {self._record['title']}")
 
     # Requests
 
-    def _nodes(self) -> list[Machine]:
+    def _participating_nodes(self) -> list[Machine]:
         return [machine for machine in self._description.machines if machine.name in self._record["nodes"]]
 
     def _record_of(self, node: Machine) -> restorer.Record:
-        return {**self._record, "incoming": planning.incoming_of(self._seen, self._record, node.name)}
+        return {**self._record, "incoming": planning.incoming_of(self._observation, self._record, node.name)}
 
-    def _on_all(
+    def _call_all_or_block(
         self,
         function: Callable[[Machine], object],
         nodes: Sequence[Machine],
@@ -321,7 +333,7 @@ class Restore(Delivery):
         """Call a function for these nodes, unless one has failed. Raises Blocked if a node has failed before
         or during the call."""
         if self.outcomes.dropped.isdisjoint(node.name for node in nodes):
-            self._each(function, nodes)
+            self._for_each_machine(function, nodes)
         if failed := [node.name for node in nodes if node.name in self.outcomes.dropped]:
             raise Blocked(f"{', '.join(failed)} failed; {remedy}")
 

@@ -56,16 +56,16 @@ def of_file(path: Path) -> Snapshot:
             f"{path} is not a complete snapshot; give an uncompressed file written by `snapshot save`"
         ) from None
     try:
-        found = contents.of_snapshot(str(path))
+        snapshot_contents = contents.of_snapshot(str(path))
     except (NotBolt, DecodeError) as error:
         raise InvalidSetup(f"{path} is not a snapshot: {error}") from None
     return Snapshot(
-        title=f"revision {found['revision']} of {path.name}",
+        title=f"revision {snapshot_contents['revision']} of {path.name}",
         size_bytes=path.stat().st_size,
         read_chunk=partial(restorer.read_chunk, path),
         digest=digest,
         time_ms=int(path.stat().st_mtime * 1000),
-        **found,
+        **snapshot_contents,
     )
 
 
@@ -80,18 +80,19 @@ def of_node(node: Connection, name: str, volume: restorer.Volume) -> dict[str, c
         return {}
 
 
-def readers_of_backup(seen: Observation) -> list[Machine]:
+def readers_of_backup(observation: Observation) -> list[Machine]:
     """Return the machines that may be able to read the backup. That is the uploader's machine. If it is
     unreachable and the backup is in S3, it is all other servers, although some may lack the credentials.
     Raises InvalidSetup."""
-    url, owner = seen.description.backup, seen.description.backup_on
+    url, owner = observation.description.backup, observation.description.backup_on
     if not url:
         raise InvalidSetup("this cluster has no backup; name a snapshot file")
-    reached = [machine for machine in seen.description.machines if machine.name in seen.claims]
+    reached = [machine for machine in observation.description.machines if machine.name in observation.claims]
     others = [machine for machine in reached if machine.role is not Role.CLIENT and url.startswith("s3://")]
-    if readers := [machine for machine in reached if machine.name == owner] or others:
-        return readers
-    reason = seen.inspection.unreachable.get(owner, "it has no SSH address")
+    owners = [machine for machine in reached if machine.name == owner]
+    if owners or others:
+        return owners or others
+    reason = observation.inspection.unreachable.get(owner, "it has no SSH address")
     raise InvalidSetup(
         f"{owner} has the backup, but cannot be reached ({reason}); fix that, or name a snapshot file"
     )
@@ -111,15 +112,15 @@ def of_backup(
     endpoints = [f"--s3-endpoint={url}" for url in re.findall(r"--s3-endpoint[= ](\S+)", uploader_flags)]
     url = variables.get("BACKUP_URL", "")
     argv = [CLIENTCTL, "backup", "restore", *flags, *endpoints, url]
-    ended = reader.call(
+    result = reader.call(
         restorer.extract, timeout_s=DATABASE_TIMEOUT_S, progress=progress, argv=argv, variables=variables
     )
-    check_exit(ended, f"reading the backup in {url}")
-    if not (found := re.search(r" has (revision \d+ .* (\S+Z))", ended["output"])):
+    check_exit(result, f"reading the backup in {url}")
+    if not (match := re.search(r" has (revision \d+ .* (\S+Z))", result["output"])):
         raise Refused("its `backup restore` did not report a revision; run `clientctl deliver --upgrade`")
-    return _extracted(reader, restorer.EXTRACTED, found[1])._replace(
-        warnings=ended["errors"].splitlines(),
-        time_ms=int(datetime.fromisoformat(found[2]).timestamp() * 1000),
+    return _extracted_snapshot(reader, restorer.EXTRACTED, match[1])._replace(
+        warnings=result["errors"].splitlines(),
+        time_ms=int(datetime.fromisoformat(match[2]).timestamp() * 1000),
         is_newest=not flags,
     )
 
@@ -129,17 +130,18 @@ def of_earlier_data(
 ) -> tuple[list[int], Snapshot]:
     """Have a node make a temporary snapshot of data that it has set aside. Also return the term and index at
     which its log ends. Raises Refused."""
-    path, module = restorer.earlier_snapshot(name), "raftd.lifecycle.offline_snapshot"
+    path = restorer.earlier_snapshot(name)
+    module = "raftd.lifecycle.offline_snapshot"
     argv = [remote.PYTHON, "-I", "-m", module, *directories]
-    ended = node.call(
+    result = node.call(
         restorer.extract, timeout_s=DATABASE_TIMEOUT_S, progress=progress, argv=argv, variables={}, path=path
     )
-    check_exit(ended, f"reading {directories[0]}")
-    position = [int(number) for number in ended["output"].splitlines()[-1].split()]
-    return position, _extracted(node, path, title)
+    check_exit(result, f"reading {directories[0]}")
+    position = [int(number) for number in result["output"].splitlines()[-1].split()]
+    return position, _extracted_snapshot(node, path, title)
 
 
-def _extracted(machine: Connection, path: str, title: str) -> Snapshot:
+def _extracted_snapshot(machine: Connection, path: str, title: str) -> Snapshot:
     return Snapshot(
         title=title,
         size_bytes=machine.call(restorer.extracted_bytes, path=path),
@@ -148,12 +150,13 @@ def _extracted(machine: Connection, path: str, title: str) -> Snapshot:
     )
 
 
-def check_exit(ended: restorer.Exit, activity: str) -> None:
+def check_exit(result: restorer.Exit, activity: str) -> None:
     """Raise Refused unless the program has succeeded."""
-    if ended["status"] < 0:
+    if result["status"] < 0:
         raise Refused(
-            f"{activity} {describe_exit(ended['status'])}; check that the machine has enough memory"
+            f"{activity} {describe_exit(result['status'])}; check that the machine has enough memory"
         )
-    if ended["status"]:
-        said = [f"it {describe_exit(ended['status'])}", *ended["errors"].strip().splitlines()][-1]
-        raise Refused(f"{activity} has failed: {said.removeprefix('Error: ')}")
+    if result["status"]:
+        error_lines = result["errors"].strip().splitlines()
+        reason = error_lines[-1] if error_lines else f"it {describe_exit(result['status'])}"
+        raise Refused(f"{activity} has failed: {reason.removeprefix('Error: ')}")

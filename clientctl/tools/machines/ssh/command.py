@@ -136,11 +136,11 @@ def explain(destination: str, status: int | None, printed: Iterable[str]) -> str
     stripped = (line.strip("@ \t\r\n") for line in printed)
     lines = list(dict.fromkeys(line for line in stripped if line and not _NOISE.match(line)))
     # ssh often gives the cause first, and ends with a line that says nothing.
-    said = "; ".join(line.rstrip(".") for line in lines[-EXPLANATION_LINES:])
+    messages = "; ".join(line.rstrip(".") for line in lines[-EXPLANATION_LINES:])
     for pattern, remedy in _REMEDIES:
-        if found := re.search(pattern, "\n".join(lines), re.MULTILINE):
-            return f"{said}; {remedy.format(*found.groups(), destination=destination)}"
+        if match := re.search(pattern, "\n".join(lines), re.MULTILINE):
+            return f"{messages}; {remedy.format(*match.groups(), destination=destination)}"
     if status is None:
         remedy = _SILENT_LOGIN.format(destination=destination)
-        return "; ".join(filter(None, (said, f"{destination} did not answer", remedy)))
-    return said or f"{destination} did not answer; ssh exited with status {status}"
+        return "; ".join(filter(None, (messages, f"{destination} did not answer", remedy)))
+    return messages or f"{destination} did not answer; ssh exited with status {status}"

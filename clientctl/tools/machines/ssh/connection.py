@@ -50,10 +50,11 @@ class Connection:
         self.printed: deque[str] = deque(maxlen=PRINTED_LINES)
         """The last lines that ssh and the login have printed."""
         self._may_prompt = may_prompt
-        self._numbers = count(1)
+        self._request_ids = count(1)
         self._replies: dict[int, queue.SimpleQueue[_Message]] = {0: queue.SimpleQueue()}
+        """The replies to each request, by its id. The login has the id 0."""
         self._tunnels: dict[int, socket.socket] = {}
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
         self.failure = ""
         """Why the connection has ended; empty while it lasts."""
         # BatchMode does not apply to the ssh for a jump host. To keep that ssh from prompting too, disable
@@ -70,8 +71,8 @@ class Connection:
             )
         except OSError as error:
             raise Refused(f"cannot run ssh: {error}") from None
-        self._error_reader = _start(self._read_errors)
-        self._reply_reader = _start(self._read_replies)
+        self._error_reader = _start_thread(self._read_errors)
+        self._reply_reader = _start_thread(self._read_replies)
 
     def log_in(self, progress: Callable[[str], None] = lambda _: None) -> None:
         """Wait until the machine takes requests. If that takes long, `progress` gets the likely cause."""
@@ -79,7 +80,7 @@ class Connection:
         program += f"from {session.__name__} import serve\nserve()\n"
         # Write the program from a thread, because ssh reads nothing until it has logged in. Send it as a
         # comment line, because a login script may have started a shell that reads it instead of Python.
-        _start(lambda: self._write(f"#{program.encode().hex()}\n".encode()))
+        _start_thread(lambda: self._write(f"#{program.encode().hex()}\n".encode()))
         replies = self._replies[0]
 
         def next_reply() -> _Message:
@@ -97,7 +98,7 @@ class Connection:
         if "error" in reply:
             self.close()
             raise Refused(reply["error"])
-        _start(self._send_heartbeats)
+        _start_thread(self._send_heartbeats)
 
     def call(
         self,
@@ -112,41 +113,45 @@ class Connection:
         request: _Message = {"call": f"{function.__module__}:{function.__name__}", "arguments": arguments}
         if content is not None:
             request["bytes"] = content
-        return self._ask(next(self._numbers), request, timeout_s, progress)
+        return self._send_and_wait(next(self._request_ids), request, timeout_s, progress)
 
     def tunnel(self, host: str, port: int) -> socket.socket:
         """Return a socket that the machine has connected to this address."""
-        number, (ours, theirs) = next(self._numbers), socket.socketpair()
+        request_id = next(self._request_ids)
+        ours, theirs = socket.socketpair()
         ours.settimeout(session.TUNNEL_TIMEOUT_S)
-        self._tunnels[number] = ours
+        self._tunnels[request_id] = ours
 
         def relay() -> None:
             with ours:
-                session.pump(ours, lambda text: self._send({"id": number, "data": text}))
-                del self._tunnels[number]
+                session.pump(ours, lambda text: self._send({"id": request_id, "data": text}))
+                del self._tunnels[request_id]
 
         try:
-            self._ask(number, {"connect": [host, port]}, REQUEST_TIMEOUT_S, lambda _: None)
+            self._send_and_wait(request_id, {"connect": [host, port]}, REQUEST_TIMEOUT_S, lambda _: None)
         except Refused:
             theirs.close()
             raise
         finally:
-            _start(relay)
+            _start_thread(relay)
         return theirs
 
     def close(self) -> None:
         """End ssh, and with it the waits for replies. The machine still finishes what it has begun."""
         self._ssh.terminate()
-        _start(self._end_input)  # RAFTD_SSH may be a script, whose children outlive it
+        _start_thread(self._end_input)  # RAFTD_SSH may be a script, whose children outlive it
         self._reply_reader.join(2 * EXIT_TIMEOUT_S)
 
-    def _ask(self, number: int, request: _Message, timeout_s: float, progress: Callable[[str], None]) -> Any:
-        replies = self._replies[number] = queue.SimpleQueue()
-        began_at, activity = time.monotonic(), ""
+    def _send_and_wait(
+        self, request_id: int, request: _Message, timeout_s: float, progress: Callable[[str], None]
+    ) -> Any:
+        replies = self._replies[request_id] = queue.SimpleQueue()
+        began_at = time.monotonic()
+        activity = ""
         try:
             if self.failure:
                 raise Refused(self.failure)
-            self._send({"id": number, **request})
+            self._send({"id": request_id, **request})
             while (elapsed_s := time.monotonic() - began_at) < timeout_s:
                 try:
                     reply = replies.get(timeout=min(STILL_RUNNING_S, timeout_s - elapsed_s))
@@ -163,14 +168,14 @@ class Connection:
                 activity = reply["progress"] if reply["is_activity"] else ""
                 progress(reply["progress"])
         finally:
-            del self._replies[number]
+            del self._replies[request_id]
         raise Refused(f"{self.destination} did not answer within {timeout_s:g} s")
 
     def _send(self, message: _Message) -> None:
         self._write(session.encode_message(message))
 
     def _write(self, data: bytes) -> None:
-        with self._writing, suppress(OSError, ValueError):  # `_read_replies` reports why ssh has ended
+        with self._write_lock, suppress(OSError, ValueError):  # `_read_replies` reports why ssh has ended
             _pipe(self._ssh.stdin).write(data)
             _pipe(self._ssh.stdin).flush()
 
@@ -180,7 +185,7 @@ class Connection:
             self._reply_reader.join(HEARTBEAT_S)
 
     def _end_input(self) -> None:
-        with self._writing, suppress(OSError):
+        with self._write_lock, suppress(OSError):
             _pipe(self._ssh.stdin).close()
 
     def _read_errors(self) -> None:
@@ -203,7 +208,7 @@ class Connection:
                 if mark:
                     has_logged_in = True
                     with suppress(ValueError, EOFError):  # the connection was cut
-                        self._take(session.read_message(text, output))
+                        self._dispatch_reply(session.read_message(text, output))
         self._error_reader.join(EXIT_TIMEOUT_S)
         with suppress(subprocess.TimeoutExpired):
             self._ssh.wait(EXIT_TIMEOUT_S)
@@ -216,7 +221,7 @@ class Connection:
         for tunnel in list(self._tunnels.values()):
             session.deliver(tunnel, b"")
 
-    def _take(self, reply: _Message) -> None:
+    def _dispatch_reply(self, reply: _Message) -> None:
         if "data" not in reply:
             if replies := self._replies.get(reply["id"]):
                 replies.put(reply)
@@ -224,7 +229,7 @@ class Connection:
             session.deliver(tunnel, base64.b64decode(reply["data"]))
 
 
-def _start(function: Callable[[], None]) -> threading.Thread:
+def _start_thread(function: Callable[[], None]) -> threading.Thread:
     thread = threading.Thread(target=function, daemon=True)
     thread.start()
     return thread

@@ -38,13 +38,13 @@ class Logins:
         self._progress = progress
         self._connections: dict[str, Connection] = {}
         self._failures: dict[str, str] = {}
-        self._recognized: dict[str, str] = {}
+        self._recognized_host_keys: dict[str, str] = {}
         """By destination, the host keys of each machine that is missing from the user's known hosts, and was
         recognized by the keys from its last delivery."""
         self._servers: list[Machine] = []
-        self._starting = threading.Semaphore(PARALLEL_LOGINS)
+        self._login_slots = threading.Semaphore(PARALLEL_LOGINS)
         self._is_closed = False
-        self._renewing = threading.Lock()
+        self._renewal_lock = threading.Lock()
         self._renewals: dict[str, tuple[float, str]] = {}
         """When a lost login was last renewed, and why that has failed, by destination."""
 
@@ -90,7 +90,8 @@ class Logins:
         """Return a dial function that reaches the cluster's ports from its own machines, or directly if no
         server has SSH. With `renews_logins`, a lost SSH connection is reopened. That is safe only for a
         caller that keeps no state on the machines, such as a lock. Raises ValueError for invalid files."""
-        credentials, tunnel = Credentials(tls).present, partial(self._tunnel, renews_logins)
+        credentials = Credentials(tls).present
+        tunnel = partial(self._tunnel, renews_logins)
 
         def dial(address: str) -> AbstractAsyncContextManager[Link]:
             options = CLIENT_OPTIONS._replace(tunnel=tunnel if self._gateways() else None)
@@ -116,11 +117,12 @@ class Logins:
         """If ssh does not know the address, accept the host keys that the machine had at its former
         address."""
         self._log_in(destination)
-        if host_keys and UNKNOWN_HOST_KEY in (failure := self._failures.get(destination, "")):
-            self._recognized[destination] = host_keys
+        failure = self._failures.get(destination, "")
+        if host_keys and UNKNOWN_HOST_KEY in failure:
+            self._recognized_host_keys[destination] = host_keys
             self._log_in(destination)
             if UNKNOWN_HOST_KEY in self._failures.get(destination, ""):
-                del self._recognized[destination]
+                del self._recognized_host_keys[destination]
                 self._failures[destination] = failure
 
     def _log_in(self, destination: str, *, may_prompt: bool = False) -> None:
@@ -132,20 +134,23 @@ class Logins:
 
     def _connect(self, destination: str, *, may_prompt: bool = False) -> None:
         """Open a connection to `destination`, and log in. Raises Refused."""
-        with self._starting:
+        with self._login_slots:
             if self._is_closed:
                 raise Refused("the command has ended")
             connection = self._connections[destination] = Connection(
-                self.ssh, destination, may_prompt=may_prompt, host_keys=self._recognized.get(destination, "")
+                self.ssh,
+                destination,
+                may_prompt=may_prompt,
+                host_keys=self._recognized_host_keys.get(destination, ""),
             )
             connection.log_in(self._progress)
         for line in list(connection.printed):
             if line.startswith("Warning: Permanently added"):
                 self._progress(line.strip())
 
-    def _renew(self, destination: str) -> None:
+    def _renew_login(self, destination: str) -> None:
         """Log in again if the connection has ended. Each new reason why that fails is reported."""
-        with self._renewing:
+        with self._renewal_lock:
             tried_at, last_failure = self._renewals.get(destination, (-math.inf, ""))
             if not self._connections[destination].failure or time.monotonic() < tried_at + LOGIN_PAUSE_S:
                 return
@@ -164,7 +169,7 @@ class Logins:
         """Connect from the server itself if possible, so that no firewall is in the way."""
         gateway = min(self._gateways(), key=lambda server: canonical(server.hosts[0]) != canonical(host))
         if renews_logins and self.to(gateway).failure:
-            await trio.to_thread.run_sync(self._renew, gateway.ssh, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(self._renew_login, gateway.ssh, abandon_on_cancel=True)
         try:
             tunnel = await trio.to_thread.run_sync(
                 self.to(gateway).tunnel, host, port, abandon_on_cancel=True

@@ -37,7 +37,8 @@ def loader_of(*modules: str) -> str:
 @cache
 def sources_of(*modules: str) -> frozendict[str, str]:
     """Return the source of these modules and of those that they import, directly or not, by name."""
-    sources, pending = {}, list(modules)
+    sources = {}
+    pending = list(modules)
     while pending:
         if (name := pending.pop()) not in sources and (source := _source_of(name)) is not None:
             sources[name] = source

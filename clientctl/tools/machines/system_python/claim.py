@@ -65,7 +65,9 @@ def lock(holder: str, wait_s: float, silence_s: float = SILENCE_MAX_S) -> str:
     """Keep other deliveries out until this connection and its calls have ended. From now on, `silence_s`
     without a heartbeat ends the connection. Returns who still has the lock after `wait_s`, or nothing."""
     hang_up_after(silence_s)
-    path, deadline, is_told = Path(root() + LOCK_FILE), time.monotonic() + wait_s, False
+    path = Path(root() + LOCK_FILE)
+    deadline = time.monotonic() + wait_s
+    is_told = False
     path.parent.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     while True:

@@ -50,7 +50,7 @@ SETTLING_POLLS: Final = 100
 SETTLING_POLL_S: Final = 0.2
 PARALLEL_PROBES: Final = 64
 _MIB: Final = 1024 * 1024
-_UNDELIVERED: Final = re.compile(r"could not deliver .*?/([^/ ]+) to ")
+_UNDELIVERED_LINE: Final = re.compile(r"could not deliver .*?/([^/ ]+) to ")
 _listeners: Final[list[socket.socket]] = []
 
 
@@ -123,17 +123,19 @@ class Facts(TypedDict):
 
 def facts(units: list[str]) -> Facts:
     """Describe this machine, and the state of these services."""
-    release = dict(re.findall(r'^(\w+)="?([^"\n]*)', read_text(Path("/etc/os-release")) or "", re.MULTILINE))
+    os_release_text = read_text(Path("/etc/os-release")) or ""
+    os_release = dict(re.findall(r'^(\w+)="?([^"\n]*)', os_release_text, re.MULTILINE))
     systemd = Systemd()
-    installed = CURRENT_RELEASE.glob("lib*/python3*/site-packages/raftd-*.dist-info")
+    dist_infos = CURRENT_RELEASE.glob("lib*/python3*/site-packages/raftd-*.dist-info")
+    systemd_version = re.search(r"\d+", systemd.control("--version"))
+    free_bytes = min(shutil.disk_usage(path).free for path in ("/opt", "/var") if os.path.isdir(path))
     return Facts(
-        system=f"{release.get('ID', platform.system())} {release.get('VERSION_ID', '')}".strip(),
+        system=f"{os_release.get('ID', platform.system())} {os_release.get('VERSION_ID', '')}".strip(),
         processor=platform.machine(),
-        systemd=int([*re.findall(r"\d+", systemd.control("--version")), "0"][0]),
+        systemd=int(systemd_version[0]) if systemd_version else 0,
         memory_mib=memory_mib(),
         swap_mib=memory_mib("SwapTotal"),
-        disk_mib=min(shutil.disk_usage(path).free for path in ("/opt", "/var") if os.path.isdir(path))
-        // _MIB,
+        disk_mib=free_bytes // _MIB,
         user=login_user(),
         may_read_keys=login_user() == "root" or "raftd" in run("id", "-nG", login_user()).split(),
         ssh_port=ssh_port(),
@@ -141,7 +143,7 @@ def facts(units: list[str]) -> Facts:
         is_installed=(CURRENT_RELEASE / "bin/python").exists(),
         is_packaged=os.path.exists("/opt/raftd/packaged"),
         is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
-        version=min((path.stem.removeprefix("raftd-") for path in installed), default=""),
+        version=min((path.stem.removeprefix("raftd-") for path in dist_infos), default=""),
         release=installed_release(),
         releases=stored_releases(),
         last_upgrade=last_upgrade(),
@@ -158,8 +160,8 @@ def facts(units: list[str]) -> Facts:
 def has_nginx() -> bool:
     if not os.path.exists(NGINX):
         return False
-    built_in = subprocess.run([NGINX, "-V"], capture_output=True, check=False).stderr.split()
-    return b"--with-stream" in built_in or any(map(glob.glob, STREAM_MODULES))
+    build_flags = subprocess.run([NGINX, "-V"], capture_output=True, check=False).stderr.split()
+    return b"--with-stream" in build_flags or any(map(glob.glob, STREAM_MODULES))
 
 
 def default_site(systemd: Systemd) -> str:
@@ -189,12 +191,12 @@ def call_cluster(key: str, wait_s: int) -> str:
     """Read a key with this machine's own settings. Returns why the cluster has not answered, or nothing."""
     settings = ("--config-file=/etc/raftd/clientctl.toml", f"--timeout={wait_s}s")
     argv = [str(CURRENT_RELEASE / "bin/clientctl"), *settings, "get", key, "--keys-only", "--write-out=json"]
-    done = subprocess.run(argv, input="", capture_output=True, text=True, errors="replace", check=False)
+    result = subprocess.run(argv, input="", capture_output=True, text=True, errors="replace", check=False)
     # "permission denied" also proves that the cluster has answered. The machine's user may be limited to
     # other keys, or may not exist yet.
-    if '"header"' in done.stdout or "etcdserver: permission denied" in done.stderr:
+    if '"header"' in result.stdout or "etcdserver: permission denied" in result.stderr:
         return ""
-    return " ".join(done.stderr.split()) or f"clientctl exited with status {done.returncode}"
+    return " ".join(result.stderr.split()) or f"clientctl exited with status {result.returncode}"
 
 
 def now() -> float:
@@ -235,9 +237,11 @@ def renewal() -> Renewal:
     directories = [quoted or plain for quoted, plain in re.findall(r'"CERTS=([^"]*)"|CERTS=(\S*)', variables)]
     result = (read_text(RENEWAL_RESULT) or systemd.show(RENEWAL_UNIT, "Result")).strip()
     failure = "" if result == "success" else journal.failure(RENEWAL_UNIT) or result
-    found = (_UNDELIVERED.search(line) for line in journal.last_run(RENEWAL_UNIT).lines) if failure else ()
-    undelivered = {match[1]: match.string for match in found if match}
-    return Renewal(directory=["", *directories][-1], failure=failure, undelivered=undelivered)
+    matches = (
+        (_UNDELIVERED_LINE.search(line) for line in journal.last_run(RENEWAL_UNIT).lines) if failure else ()
+    )
+    undelivered = {match[1]: match.string for match in matches if match}
+    return Renewal(directory=directories[-1] if directories else "", failure=failure, undelivered=undelivered)
 
 
 def listen(host: str, ports: list[int]) -> list[Attempt]:
@@ -250,10 +254,12 @@ def listen(host: str, ports: list[int]) -> list[Attempt]:
             _listeners.append(socket.create_server((host, port), family=family, backlog=PARALLEL_PROBES))
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL:
-                return [_attempt(error.errno, f"no interface has the address {host}{_own_addresses()}")]
+                return [
+                    _failed_attempt(error.errno, f"no interface has the address {host}{_own_addresses()}")
+                ]
             if error.errno != errno.EADDRINUSE:
                 raise
-            problems.append(_attempt(error.errno, f"port {port} is in use by {_owner_of(port)}"))
+            problems.append(_failed_attempt(error.errno, f"port {port} is in use by {_owner_of(port)}"))
     return problems
 
 
@@ -272,27 +278,26 @@ def _probe(host: str, port: int) -> Attempt:
     try:
         socket.create_connection((host, port), PROBE_TIMEOUT_S).close()
     except ConnectionRefusedError:
-        return _attempt(errno.ECONNREFUSED, "connection refused")
+        return _failed_attempt(errno.ECONNREFUSED, "connection refused")
     except OSError as error:
-        return _attempt(error.errno or errno.ETIMEDOUT, error.strerror or "no answer")
+        return _failed_attempt(error.errno or errno.ETIMEDOUT, error.strerror or "no answer")
     return Attempt(error="", text="open")
 
 
-def _attempt(number: int, text: str) -> Attempt:
+def _failed_attempt(number: int, text: str) -> Attempt:
     return Attempt(error=errno.errorcode.get(number, str(number)), text=text)
 
 
 def _own_addresses() -> str:
     with suppress(OSError, Refused):
-        if found := re.findall(
-            r"inet6? ([^/ ]+)", run("ip", "-oneline", "address", "show", "scope", "global")
-        ):
-            return f" (it has {', '.join(found)})"
+        listing = run("ip", "-oneline", "address", "show", "scope", "global")
+        if addresses := re.findall(r"inet6? ([^/ ]+)", listing):
+            return f" (it has {', '.join(addresses)})"
     return ""
 
 
 def _owner_of(port: int) -> str:
     with suppress(OSError, Refused):
-        if found := re.search(r'"([^"]+)",pid=(\d+)', run("ss", "-Hltnp", f"sport = :{port}")):
-            return f"{found[1]} (process {found[2]})"
+        if match := re.search(r'"([^"]+)",pid=(\d+)', run("ss", "-Hltnp", f"sport = :{port}")):
+            return f"{match[1]} (process {match[2]})"
     return "another program"

@@ -45,18 +45,18 @@ REASON_LINES: Final = 3
 _DNF_LOCKED: Final = 200
 """dnf's exit status for a lock that is held. apt-get's status does not distinguish a lock from other
 failures."""
-_BUSY: Final = re.compile(
+_BUSY_MESSAGE: Final = re.compile(
     "Could not get lock|Unable to lock|lock was locked|(is|already) locked by|transaction lock|"
     "is currently holding"
 )
-_ERROR: Final = re.compile(r"E: |ERROR|[Ee]rror:|install\.sh: ")
+_ERROR_LINE: Final = re.compile(r"E: |ERROR|[Ee]rror:|install\.sh: ")
 _APT_VARIABLES: Final = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
 _APT_INSTALL: Final = (
     *("apt-get", "install", "--quiet", "--yes", "--no-install-recommends"),
     *("--option=Dpkg::Options::=--force-confdef", "--option=Dpkg::Options::=--force-confold"),
 )
-_SWITCH_LINK: Final = 'program=deliver; source "$0"; locate "$1"; switch_to "$2"'
-_CAN_RUN: Final = "import ssl, lmdb, raftd.main"
+_SWITCH_LINK_SCRIPT: Final = 'program=deliver; source "$0"; locate "$1"; switch_to "$2"'
+_IMPORT_CHECK: Final = "import ssl, lmdb, raftd.main"
 
 
 class _Busy(Refused):
@@ -86,15 +86,15 @@ def install(name: str, digests: dict[str, str], upgrade: Upgrade | None) -> None
             flags = ("--extract", "--gzip", "--strip-components=3", "--occurrence", "--wildcards")
             _run("tar", *flags, f"--file={archive}", *scripts)
             _run_installer(workspace, archive)
-        if kept := package or files.get(SOURCE):
-            save_file(kept, workspace / KEPT_FILE)
+        if file_to_keep := package or files.get(SOURCE):
+            save_file(file_to_keep, workspace / KEPT_FILE)
             shutil.move(str(workspace / KEPT_FILE), directory_of(name) / KEPT_FILE)
 
 
 def can_run(name: str) -> bool:
     """True if this machine's copy of a release works."""
     with suppress(OSError, Refused):
-        run(str(directory_of(name) / "bin/python"), "-I", "-c", _CAN_RUN)
+        run(str(directory_of(name) / "bin/python"), "-I", "-c", _IMPORT_CHECK)
         return True
     return False
 
@@ -114,7 +114,7 @@ def switch(name: str, upgrade: Upgrade | None) -> None:
             shutil.copyfile(directory / KEPT_FILE, workspace / PACKAGE)
             _install_package(workspace / PACKAGE)
         else:
-            _run("bash", "-ec", _SWITCH_LINK, str(directory / "share/raftd/machine.sh"), root(), name)
+            _run("bash", "-ec", _SWITCH_LINK_SCRIPT, str(directory / "share/raftd/machine.sh"), root(), name)
             directory.touch()  # the next installation keeps the most recent directory
 
 
@@ -138,7 +138,7 @@ def remove_remains() -> bool:
 
 
 def remove_package() -> None:
-    _when_free("dpkg", "--purge", "raftd")
+    _run_package_manager("dpkg", "--purge", "raftd")
 
 
 def install_nginx() -> None:
@@ -164,7 +164,8 @@ def join_group(user: str) -> None:
 
 
 def _run_installer(scripts: Path, archive: str) -> None:
-    _run("bash", str(scripts / "install.sh"), "--release", archive, *(["--root", root()] if root() else []))
+    root_flags = ["--root", root()] if root() else []
+    _run("bash", str(scripts / "install.sh"), "--release", archive, *root_flags)
 
 
 def _install_package(package: Path) -> None:
@@ -176,7 +177,7 @@ def _install_packages(*names: str) -> None:
     if shutil.which("apt-get"):
         _apt_install(*names)
     elif shutil.which("dnf"):
-        _when_free("dnf", "install", "--assumeyes", "--setopt=exit_on_lock=True", *names)
+        _run_package_manager("dnf", "install", "--assumeyes", "--setopt=exit_on_lock=True", *names)
     else:
         raise Refused(
             f"it has neither apt-get nor dnf; install the equivalents of {', '.join(names)} yourself"
@@ -185,25 +186,27 @@ def _install_packages(*names: str) -> None:
 
 def _apt_install(*arguments: str) -> None:
     try:
-        _when_free(*_APT_INSTALL, *arguments)
+        _run_package_manager(*_APT_INSTALL, *arguments)
     except Refused:
         # A new machine has no package lists, or outdated ones, and dpkg may have been interrupted.
         for repair in (("dpkg", "--configure", "--pending"), ("apt-get", "update", "--quiet")):
             with suppress(Refused):  # the next attempt tells whether that matters
-                _when_free(*repair)
-        _when_free(*_APT_INSTALL, *arguments)
+                _run_package_manager(*repair)
+        _run_package_manager(*_APT_INSTALL, *arguments)
 
 
-def _when_free(*argv: str) -> None:
+def _run_package_manager(*argv: str) -> None:
     """Run a package manager once no other holds its lock."""
-    deadline, holder = time.monotonic() + BUSY_WAIT_S, ""
+    deadline = time.monotonic() + BUSY_WAIT_S
+    holder = ""
     while True:
         try:
             return _run(*argv)
         except _Busy as refused:
             if time.monotonic() > deadline or hung_up.wait(BUSY_PAUSE_S):
                 raise
-            if holder != (holder := refused.holder):
+            if refused.holder != holder:
+                holder = refused.holder
                 progress(f"waiting for another package manager ({holder})")
 
 
@@ -250,8 +253,10 @@ def _run(*argv: str) -> None:
     if process.returncode == -signal.SIGKILL:
         raise Refused(f"{argv[0]} was killed, probably for lack of memory; add swap, or use a larger machine")
     if process.returncode:
-        errors = [line for line in lines if _ERROR.match(line) or _BUSY.search(line)] or list(lines)
-        shown = errors[-REASON_LINES:] or [f"{argv[0]} exited with status {process.returncode}"]
-        reason = "; ".join(shown)
-        is_busy = (argv[0], process.returncode) == ("dnf", _DNF_LOCKED) or _BUSY.search(reason)
-        raise _Busy(reason, shown[0]) if is_busy else Refused(reason)
+        errors = [line for line in lines if _ERROR_LINE.match(line) or _BUSY_MESSAGE.search(line)] or list(
+            lines
+        )
+        reason_lines = errors[-REASON_LINES:] or [f"{argv[0]} exited with status {process.returncode}"]
+        reason = "; ".join(reason_lines)
+        is_busy = (argv[0], process.returncode) == ("dnf", _DNF_LOCKED) or _BUSY_MESSAGE.search(reason)
+        raise _Busy(reason, reason_lines[0]) if is_busy else Refused(reason)

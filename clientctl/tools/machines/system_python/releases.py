@@ -83,8 +83,8 @@ def installed_release() -> str:
 def release_of_process(pid: str) -> str:
     """Return the release that a service's process runs, or an empty string if that is unknown."""
     with suppress(OSError):  # the process has just exited
-        if found := re.search(rf"{BASE}/releases/([^/]+)/", read_text(Path(f"/proc/{pid}/cmdline")) or ""):
-            return found[1]
+        if match := re.search(rf"{BASE}/releases/([^/]+)/", read_text(Path(f"/proc/{pid}/cmdline")) or ""):
+            return match[1]
     return ""
 
 

@@ -110,10 +110,10 @@ def delete(paths: list[str]) -> None:
                 shutil.rmtree(entry)
             else:
                 entry.unlink(missing_ok=True)
-    own = (_CONFIGURATION / "tls", _CONFIGURATION / "delivered", _CONFIGURATION, _DATA, _BACKUP)
+    own_directories = (_CONFIGURATION / "tls", _CONFIGURATION / "delivered", _CONFIGURATION, _DATA, _BACKUP)
     for directory in (
         *map(Path, paths),
-        *own,
+        *own_directories,
         *_UNITS.glob("raftd-*.d"),
         *_UNITS.glob("proxyd*.service.*"),
     ):

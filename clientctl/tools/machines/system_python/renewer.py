@@ -29,7 +29,7 @@ HOST_KEYS: Final = "ssh-host-keys"
 RECEIVE: Final = "/opt/raftd/venv/share/raftd/renew-certificates.sh receive"
 _KEY: Final = DIRECTORY / ".ssh/key"
 _KNOWN_HOSTS: Final = DIRECTORY / ".ssh/known_hosts"
-_TRIED: Final = DIRECTORY / ".tried"
+_WORKING_DIGEST: Final = DIRECTORY / ".tried"
 """The digest of the files with which a renewal has succeeded."""
 _COMMENT: Final = "raftd-renewal"
 _DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.service.d/delivered.conf")
@@ -75,20 +75,20 @@ def part() -> Part:
         has_ca_keys=DIRECTORY.exists(),
         key=(read_text(_KEY.with_suffix(".pub")) or "").strip(),
         renewed=[path.parent.name for path in renewed],
-        working_with=(read_text(_TRIED) or "") if is_working else "",
+        working_with=(read_text(_WORKING_DIGEST) or "") if is_working else "",
     )
 
 
 def accepted_keys() -> dict[str, list[str]]:
     """Return the keys that `authorize` has admitted, by user. Colleagues may log in as different ones."""
-    found = {}
+    keys_by_user = {}
     for account in (*pwd.getpwall(), pwd.getpwnam(login_user())):
         with suppress(OSError):  # root may be unable to read a home on NFS
             path = Path(account.pw_dir, ".ssh/authorized_keys")
             lines = (read_text(path) or "").splitlines() if path.is_file() else []
-            if keys := [line.rpartition('" ')[2] for line in lines if _is_of_renewal(line)]:
-                found[account.pw_name] = keys
-    return found
+            if keys := [line.rpartition('" ')[2] for line in lines if _is_renewal_line(line)]:
+                keys_by_user[account.pw_name] = keys
+    return keys_by_user
 
 
 def digest_of(files: dict[str, str]) -> str:
@@ -114,7 +114,7 @@ def authorize(key: str) -> None:
     _authorize(login_user(), key)
 
 
-def _is_of_renewal(line: str) -> bool:
+def _is_renewal_line(line: str) -> bool:
     return line.endswith(f" {_COMMENT}") and RECEIVE in line
 
 
@@ -125,22 +125,23 @@ def _authorize(user: str, key: str) -> None:
         """Run a shell script as the user, in the user's home directory. The user can replace these files by
         links, so root must not write to them."""
         argv = ["sh", "-ec", f'cd "$0"; umask 077; {script}', account.pw_dir]
-        done = subprocess.run(
+        result = subprocess.run(
             argv, input=text, capture_output=True, check=False, user=user, errors="surrogateescape"
         )
-        if done.returncode:
-            raise Refused(f"cannot change the authorized keys of {user}: {' '.join(done.stderr.split())}")
-        return done.stdout
+        if result.returncode:
+            raise Refused(f"cannot change the authorized keys of {user}: {' '.join(result.stderr.split())}")
+        return result.stdout
 
     if not key and not os.path.exists(f"{account.pw_dir}/.ssh/authorized_keys"):
         return
     lines = as_user("[ ! -e .ssh/authorized_keys ] || cat .ssh/authorized_keys").splitlines()
     command = RECEIVE if account.pw_uid == 0 else f"sudo -n {RECEIVE}"
-    wanted = [line for line in lines if not _is_of_renewal(line)]
-    wanted += [f'restrict,command="{command}" {key}'] if key else []
-    if sorted(wanted) != sorted(lines):
-        replace = "mkdir -p .ssh; cd .ssh; cat >keys.$$; sync keys.$$; mv keys.$$ authorized_keys"
-        as_user(replace, "".join(f"{line}\n" for line in wanted))
+    new_lines = [line for line in lines if not _is_renewal_line(line)]
+    if key:
+        new_lines.append(f'restrict,command="{command}" {key}')
+    if sorted(new_lines) != sorted(lines):
+        replace_script = "mkdir -p .ssh; cd .ssh; cat >keys.$$; sync keys.$$; mv keys.$$ authorized_keys"
+        as_user(replace_script, "".join(f"{line}\n" for line in new_lines))
 
 
 def take_over(files: dict[str, str]) -> dict[str, str] | None:
@@ -150,11 +151,11 @@ def take_over(files: dict[str, str]) -> dict[str, str] | None:
     digest = digest_of(files)
     if part()["working_with"] == digest and all((DIRECTORY / name).exists() for name in files):
         return None
-    _TRIED.unlink(missing_ok=True)
+    _WORKING_DIGEST.unlink(missing_ok=True)
     systemd.control("stop", RENEWAL_UNIT)
-    kept = {_KEY.parent.name, *(Path(name).parts[0] for name in files)}
+    kept_folders = {_KEY.parent.name, *(Path(name).parts[0] for name in files)}
     for folder in DIRECTORY.iterdir():
-        if folder.is_dir() and folder.name not in kept:
+        if folder.is_dir() and folder.name not in kept_folders:
             shutil.rmtree(folder)
     for name, text in files.items():
         write_text(DIRECTORY / name, text, 0o600)
@@ -170,7 +171,7 @@ def take_over(files: dict[str, str]) -> dict[str, str] | None:
         if undelivered := renewal()["undelivered"]:
             return undelivered
         raise Refused(f"its first renewal failed: {journal.failure(RENEWAL_UNIT)}") from None
-    write_text(_TRIED, digest)
+    write_text(_WORKING_DIGEST, digest)
     return {}
 
 

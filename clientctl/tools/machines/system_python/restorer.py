@@ -32,9 +32,9 @@ NODE_SPARE_BYTES: Final = 256 << 20
 SPARE_DIVISOR: Final = 8
 """Both as in `raftd.config`."""
 CHECK_S: Final = 0.1
-_RECORD: Final = "record.json"
-_SNAPSHOT: Final = "snapshot.db"
-EXTRACTED: Final = f"/var/cache/raftd-restore/{_SNAPSHOT}"
+_RECORD_FILE: Final = "record.json"
+_SNAPSHOT_FILE: Final = "snapshot.db"
+EXTRACTED: Final = f"/var/cache/raftd-restore/{_SNAPSHOT_FILE}"
 
 
 class Record(TypedDict):
@@ -88,26 +88,29 @@ def present_data(name: str) -> str:
 
 
 def received_snapshot(name: str, number: int) -> str:
-    return f"/var/lib/raftd/{name}.restore-{number}/{_SNAPSHOT}"
+    return f"/var/lib/raftd/{name}.restore-{number}/{_SNAPSHOT_FILE}"
 
 
 def earlier_snapshot(name: str) -> str:
-    return f"/var/lib/raftd/{name}.undo/{_SNAPSHOT}"
+    return f"/var/lib/raftd/{name}.undo/{_SNAPSHOT_FILE}"
 
 
 def volume(name: str) -> Volume:
-    data, records = _data(name), _records(name)
+    data = _data_directory(name)
+    records = _read_records(name)
     parent = next(path for path in data.parents if path.exists())
-    free_bytes = capacity_bytes = shutil.disk_usage(parent).free + sum(map(_size_of, _unused(name)))
+    free_bytes = capacity_bytes = shutil.disk_usage(parent).free + sum(
+        map(_size_of, _unused_workspaces(name))
+    )
     if data.exists() and data.stat().st_dev != parent.stat().st_dev:
         free_bytes -= _size_of(data)
         capacity_bytes = shutil.disk_usage(data).free + _size_of(data)
     ids = [record["id"] for record in records]
-    kept = [number for number in ids if has_data(Path(root() + earlier_data(name, number)))]
+    kept_ids = [number for number in ids if has_data(Path(root() + earlier_data(name, number)))]
     spare_bytes = min(NODE_SPARE_BYTES, shutil.disk_usage(parent).total // SPARE_DIVISOR)
     return Volume(
         records=records,
-        kept=kept,
+        kept=kept_ids,
         free_bytes=free_bytes,
         capacity_bytes=capacity_bytes,
         spare_bytes=spare_bytes,
@@ -167,7 +170,7 @@ def read_chunk(path: Path, offset: int) -> str:
 
 def discard(name: str) -> None:
     """Delete what was prepared here for restores that this node has not begun."""
-    for workspace in _unused(name):
+    for workspace in _unused_workspaces(name):
         shutil.rmtree(workspace)
 
 
@@ -176,66 +179,73 @@ def receive(name: str, number: int, chunk: str) -> None:
     workspace = _workspace(name, number)
 
     def clean_up() -> None:
-        if not (workspace / _RECORD).exists():
+        if not (workspace / _RECORD_FILE).exists():
             shutil.rmtree(workspace, ignore_errors=True)
 
     if not workspace.exists():
         workspace.mkdir(mode=0o700, parents=True)
         at_hangup(clean_up)
-    with (workspace / _SNAPSHOT).open("ab") as file:
+    with (workspace / _SNAPSHOT_FILE).open("ab") as file:
         file.write(zlib.decompress(base64.b64decode(chunk)))
 
 
 def stage(name: str, record: Record, argv: list[str]) -> Exit:
     """Fill a new data directory beside the node's own. `argv` is given the snapshot and that directory."""
-    snapshot, staged = _workspace(name, record["id"]) / _SNAPSHOT, root() + record["incoming"]
+    snapshot = _workspace(name, record["id"]) / _SNAPSHOT_FILE
+    staged_directory = root() + record["incoming"]
     progress("checking the snapshot, and restoring it into a new data directory")
-    ended = _run([*argv, str(snapshot), staged], {})
+    result = _run([*argv, str(snapshot), staged_directory], {})
     snapshot.unlink()
-    if not ended["status"]:
-        _save(name, record, STAGED)
-    return ended
+    if not result["status"]:
+        _save_stage(name, record, STAGED)
+    return result
 
 
 def stop(name: str, record: Record) -> None:
     """Stop the node, unless it has the new data already. It stays off over a reboot."""
-    reached = next((known["stage"] for known in _records(name) if known["id"] == record["id"]), STAGED)
-    if reached < STOPPING:
-        _save(name, record, STOPPING)
-    if reached < SWITCHED:
+    reached_stage = next(
+        (stored["stage"] for stored in _read_records(name) if stored["id"] == record["id"]), STAGED
+    )
+    if reached_stage < STOPPING:
+        _save_stage(name, record, STOPPING)
+    if reached_stage < SWITCHED:
         Systemd(root()).control("disable", "--now", f"raftd@{name}")
 
 
 def switch(name: str, number: int) -> None:
     """Move the stopped node's data aside, and the incoming data into its place."""
-    data, records = _data(name), _records(name)
-    # A restore before `first` has ended without this node. Its moves must not be resumed, because they would
-    # touch the node's present data.
-    first = next((record["returns_to"] for record in records if record["id"] == number), number)
-    for record in (record for record in records if record["id"] >= first):
+    data = _data_directory(name)
+    records = _read_records(name)
+    # A restore before `first_id` has ended without this node. Its moves must not be resumed, because they
+    # would touch the node's present data.
+    first_id = next((record["returns_to"] for record in records if record["id"] == number), number)
+    for record in records:
+        if record["id"] < first_id:
+            continue
         if record["id"] == number and record["stage"] == STOPPING:
-            _save(name, record, EMPTYING if record["incoming"] else SWITCHED)
+            _save_stage(name, record, EMPTYING if record["incoming"] else SWITCHED)
         # An earlier restore may have been cut off here. Its moves come first, so that no files get mixed.
         if record["stage"] == EMPTYING:
             _move_content(data, Path(root() + earlier_data(name, record["id"])))
-            _save(name, record, FILLING)
+            _save_stage(name, record, FILLING)
         if record["stage"] == FILLING:
-            _move_content(incoming := Path(root() + record["incoming"]), data)
+            incoming = Path(root() + record["incoming"])
+            _move_content(incoming, data)
             with suppress(FileNotFoundError):
                 incoming.rmdir()
             if not root():
                 run("chown", "--recursive", "raftd:raftd", *map(str, [data, *entries_of(data)]))
-            _save(name, record, SWITCHED)
+            _save_stage(name, record, SWITCHED)
 
 
 def finish(name: str, number: int) -> None:
-    for record in _records(name):
+    for record in _read_records(name):
         shutil.rmtree(root() + staged_data(name, record["id"]), ignore_errors=True)
         if record["id"] == number:
-            _save(name, record, DONE)
+            _save_stage(name, record, DONE)
 
 
-def _data(name: str) -> Path:
+def _data_directory(name: str) -> Path:
     return Path(root() + present_data(name))
 
 
@@ -243,9 +253,9 @@ def _workspace(name: str, number: int) -> Path:
     return Path(root() + staged_data(name, number)).parent
 
 
-def _records(name: str) -> list[Record]:
+def _read_records(name: str) -> list[Record]:
     records: list[Record] = []
-    for path in _data(name).parent.glob(f"{name}.restore-*/{_RECORD}"):
+    for path in _data_directory(name).parent.glob(f"{name}.restore-*/{_RECORD_FILE}"):
         try:
             records.append(json.loads(path.read_bytes()))
         except ValueError:
@@ -253,14 +263,15 @@ def _records(name: str) -> list[Record]:
     return sorted(records, key=lambda record: record["id"])
 
 
-def _unused(name: str) -> list[Path]:
-    begun = [_workspace(name, record["id"]) for record in _records(name) if record["stage"] > STAGED]
-    return [path for path in _data(name).parent.glob(f"{name}.restore-*") if path not in begun]
+def _unused_workspaces(name: str) -> list[Path]:
+    begun = [_workspace(name, record["id"]) for record in _read_records(name) if record["stage"] > STAGED]
+    return [path for path in _data_directory(name).parent.glob(f"{name}.restore-*") if path not in begun]
 
 
-def _save(name: str, record: Record, reached: int) -> None:
-    record["stage"], workspace = reached, _workspace(name, record["id"])
-    write_text(workspace / _RECORD, json.dumps(record))
+def _save_stage(name: str, record: Record, reached_stage: int) -> None:
+    record["stage"] = reached_stage
+    workspace = _workspace(name, record["id"])
+    write_text(workspace / _RECORD_FILE, json.dumps(record))
     _sync(workspace, workspace.parent)
 
 

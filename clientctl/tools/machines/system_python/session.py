@@ -42,8 +42,8 @@ POLL_S: Final = 0.5
 
 hung_up: Final = threading.Event()
 """Set when the connection has ended. Calls still run to their end, so that none leaves a change half made."""
-_request: Final = threading.local()
-_output: Final = threading.Lock()
+_current_request: Final = threading.local()
+_output_lock: Final = threading.Lock()
 _tunnels: Final[dict[int, socket.socket]] = {}
 _silence_limits_s: Final[list[float]] = []
 
@@ -56,7 +56,7 @@ def serve() -> None:
     os.environ["LC_ALL"] = "C.UTF-8"
     os.set_blocking(sys.stdout.fileno(), False)  # a reply that nobody reads must not keep this process alive
     _send(0, result=None)
-    for request in _requests():
+    for request in _read_requests():
         if "data" in request:
             _pass_on(request["id"], base64.b64decode(request["data"]))
         elif request:
@@ -82,13 +82,14 @@ def root() -> str:
 
 def ssh_port() -> int:
     """Return the port at which this machine's sshd has taken the connection."""
-    return int(["22", *sys.argv[2].split()][-1])
+    fields = sys.argv[2].split()  # $SSH_CONNECTION, which ends with the server's port
+    return int(fields[-1]) if fields else 22
 
 
 def progress(text: str, *, is_activity: bool = True) -> None:
     """Send a progress message for the current call. With `is_activity`, the caller repeats the message while
     the call is silent."""
-    _send(_request.id, progress=text, is_activity=is_activity)
+    _send(_current_request.id, progress=text, is_activity=is_activity)
 
 
 def at_hangup(function: Callable[[], None]) -> None:
@@ -103,8 +104,8 @@ def at_hangup(function: Callable[[], None]) -> None:
 
 def run_program(argv: list[str], text: str) -> dict[str, Any]:
     """Run a program with `text` as its input, and return its `output` and its `errors`."""
-    done = subprocess.run(argv, input=text, capture_output=True, text=True, errors="replace", check=False)
-    return {"output": done.stdout, "errors": done.stderr}
+    result = subprocess.run(argv, input=text, capture_output=True, text=True, errors="replace", check=False)
+    return {"output": result.stdout, "errors": result.stderr}
 
 
 def encode_message(message: dict[str, Any]) -> bytes:
@@ -145,7 +146,7 @@ class _Input(io.RawIOBase):
         return os.readv(sys.stdin.fileno(), [buffer])
 
 
-def _requests() -> Iterator[dict[str, Any]]:
+def _read_requests() -> Iterator[dict[str, Any]]:
     stream = io.BufferedReader(_Input(), CHUNK_BYTES)
     with suppress(EOFError):
         while True:
@@ -153,13 +154,14 @@ def _requests() -> Iterator[dict[str, Any]]:
 
 
 def _call(request: dict[str, Any]) -> None:
-    _request.id = request["id"]
+    _current_request.id = request["id"]
     module, _, name = request["call"].partition(":")
     try:
         function: Callable[..., object] = getattr(importlib.import_module(module), name)
         content = {"content": request["bytes"]} if "bytes" in request else {}
         result = function(**request["arguments"], **content)
-        _send(request["id"], **{"bytes" if isinstance(result, bytes) else "result": result})
+        field = "bytes" if isinstance(result, bytes) else "result"
+        _send(request["id"], **{field: result})
     except (Refused, OSError) as error:
         _send(request["id"], error=str(error))
     except Exception:  # a bug must end this call, or its caller would wait until its timeout
@@ -167,22 +169,22 @@ def _call(request: dict[str, Any]) -> None:
 
 
 def _relay(request: dict[str, Any]) -> None:
-    number, (host, port) = request["id"], request["connect"]
+    request_id, (host, port) = request["id"], request["connect"]
     try:
         tunnel = socket.create_connection((host, port), TUNNEL_TIMEOUT_S)
     except OSError as error:
-        _send(number, error=error.strerror or "no answer")
+        _send(request_id, error=error.strerror or "no answer")
         return
     with tunnel:
         tunnel.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        _tunnels[number] = tunnel
-        _send(number, result=None)
-        pump(tunnel, lambda text: _send(number, data=text))
-        del _tunnels[number]
+        _tunnels[request_id] = tunnel
+        _send(request_id, result=None)
+        pump(tunnel, lambda text: _send(request_id, data=text))
+        del _tunnels[request_id]
 
 
-def _pass_on(number: int, data: bytes) -> None:
-    if tunnel := _tunnels.get(number):
+def _pass_on(request_id: int, data: bytes) -> None:
+    if tunnel := _tunnels.get(request_id):
         deliver(tunnel, data)
 
 
@@ -211,9 +213,9 @@ def deliver(tunnel: socket.socket, data: bytes) -> None:
         tunnel.shutdown(socket.SHUT_RDWR)
 
 
-def _send(number: int, **message: object) -> None:
-    line = memoryview(MARK + encode_message({"id": number, **message}))
-    with _output, suppress(OSError):  # the connection has ended
+def _send(request_id: int, **message: object) -> None:
+    line = memoryview(MARK + encode_message({"id": request_id, **message}))
+    with _output_lock, suppress(OSError):  # the connection has ended
         while line:
             try:
                 line = line[os.write(sys.stdout.fileno(), line) :]

@@ -35,7 +35,8 @@ def receive(name: str, offset: int, content: bytes) -> None:
 
 def take_file(name: str, digest: str) -> IO[bytes]:
     """Return a received file whose SHA-256 is `digest`. Closing it deletes it."""
-    file, found = _received.pop(name), hashlib.sha256()
+    file = _received.pop(name)
+    found = hashlib.sha256()
     file.seek(0)
     while part := file.read(PART_BYTES):
         found.update(part)

@@ -51,7 +51,8 @@ def keep_settings(systemd: Systemd, unit: str, paths: Iterable[Path]) -> None:
 def restore_settings(invocations: dict[str, str], exited: list[str]) -> list[str]:
     """Put back the files that these invocations started with, for the services that have `exited` or still
     wait for their restart. Returns the files' names."""
-    systemd, names = Systemd(root()), []
+    systemd = Systemd(root())
+    names = []
     for unit, invocation in invocations.items():
         if (unit in exited or systemd.is_stale(unit)) and (
             files := _kept_settings(systemd, unit, invocation)

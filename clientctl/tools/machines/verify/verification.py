@@ -67,12 +67,12 @@ async def lost_proxies(
     proxies = {proxy_url(proxy): proxy for proxy in machines}
     deadline = trio.current_time() + wait_s
     while proxies:
-        found = await fetch_cluster_status(client)
-        if (leader := found.leader) is None:
+        status = await fetch_cluster_status(client)
+        if (leader := status.leader) is None:
             break
         lost = [
             proxies[url]
-            for url, report in found.proxies.items()
+            for url, report in status.proxies.items()
             if url in proxies
             and any(
                 not proxyd.table.leader or differ(proxyd.table.cluster_id, leader.table.cluster_id)
@@ -94,7 +94,9 @@ def check_client(
 ) -> None:
     """Wait until a client machine reaches the cluster with its own settings. Raises Refused, or whatever
     `check` raises to end the wait."""
-    began_at, timeout_s, has_reported = time.monotonic(), CALL_TIMEOUT_MIN_S, False
+    began_at = time.monotonic()
+    timeout_s = CALL_TIMEOUT_MIN_S
+    has_reported = False
     while reason := connection.call(inspection.call_cluster, key=f"{name}/", wait_s=timeout_s):
         check()
         if (elapsed_s := time.monotonic() - began_at) >= wait_s:
@@ -115,18 +117,20 @@ def check_backup(
     """Wait until the uploader on the machine of this folder has a current backup, with all writes up to the
     monotonic time `since`. Raises Refused."""
     deadline = time.monotonic() + wait_s
-    first = found = connection.call(uploader.state)
+    first_state = state = connection.call(uploader.state)
     while True:
-        age_max_s = min(math.inf if found["has_own_interval"] else BACKUP_AGE_MAX_S, time.monotonic() - since)
-        if found["age_s"] is not None and found["age_s"] <= age_max_s:
+        age_max_s = min(math.inf if state["has_own_interval"] else BACKUP_AGE_MAX_S, time.monotonic() - since)
+        if state["age_s"] is not None and state["age_s"] <= age_max_s:
             return
-        is_failing = found["has_stopped"] or found["restarts"] - first["restarts"] >= UPLOADER_RESTARTS_MAX
+        is_failing = (
+            state["has_stopped"] or state["restarts"] - first_state["restarts"] >= UPLOADER_RESTARTS_MAX
+        )
         if is_failing or time.monotonic() >= deadline:
             break
-        if found is first:
+        if state is first_state:
             progress("waiting for the backup")
         time.sleep(POLL_S)
-        found = connection.call(uploader.state)
+        state = connection.call(uploader.state)
     status_line = connection.call(uploader.status_line, is_failing=is_failing)
     error = UploaderFails if is_failing else Refused
     if "--new-timeline" in status_line:
@@ -152,20 +156,20 @@ async def until_backup_is_reported(client: Administration, wait_s: float = BACKU
         await trio.sleep(POLL_S)
 
 
-def list_problems(server: Machine, found: ClusterStatus, versions: Sequence[ListVersion]) -> Iterator[str]:
+def list_problems(server: Machine, status: ClusterStatus, versions: Sequence[ListVersion]) -> Iterator[str]:
     """Yield how the revocation lists that a server reports differ from the directory's."""
-    nodes = {found.name_of(member): report for member, report in found.nodes.items()}
-    report = nodes.get(server.name) if server.role is Role.NODE else found.proxies.get(proxy_url(server))
+    nodes = {status.name_of(member): report for member, report in status.nodes.items()}
+    report = nodes.get(server.name) if server.role is Role.NODE else status.proxies.get(proxy_url(server))
     if report is None:
         return
-    own = {version.issuer: version for version in versions}
-    for listed in report.revocation_lists:
-        if (current := own.get(listed.issuer)) is None:
+    own_versions = {version.issuer: version for version in versions}
+    for reported in report.revocation_lists:
+        if (current := own_versions.get(reported.issuer)) is None:
             continue
-        if listed.entries > current.entries:
+        if reported.entries > current.entries:
             yield (
                 "it has revocations that this directory does not; append its .crl files to those in its "
                 "folder, and deliver again"
             )
-        elif (listed.issued_s, listed.entries) < (current.issued_s, current.entries):
+        elif (reported.issued_s, reported.entries) < (current.issued_s, current.entries):
             yield "its revocation list is out of date, so it may accept revoked certificates"

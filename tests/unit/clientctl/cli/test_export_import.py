@@ -344,7 +344,7 @@ def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypat
     def fail(_):
         raise MemoryError
 
-    monkeypatch.setattr(json_stream, "_skip", fail)
+    monkeypatch.setattr(json_stream, "_raw_value", fail)
     assert clientctl("import", "-", stdin=lines(a="1")) == (2, b"")
     assert "out of memory; nothing was changed" in clientctl.stderr
 

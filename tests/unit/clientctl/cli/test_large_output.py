@@ -16,7 +16,7 @@ PAIR = KeyValue(key=b"key", value=b"x" * 500)
 
 
 def print_events(settings, count):
-    watch._show(settings, WatchResponse(events=[Event(kv=PAIR, prev_kv=PAIR)] * count))
+    watch._show_response(settings, WatchResponse(events=[Event(kv=PAIR, prev_kv=PAIR)] * count))
 
 
 def print_range(settings, count):

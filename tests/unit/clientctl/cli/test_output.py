@@ -135,6 +135,6 @@ def test_the_shortcuts_for_large_output_change_nothing(data):
     response = WatchResponse(header={"revision": 3}, events=events, created=True)
     general = {"Header": {"revision": 3}, "Events": [replies.json_value(event) for event in events]}
     general |= {"CompactRevision": 0, "Canceled": False, "Created": True}
-    assert watch._json(response, hex_leases=False) == replies.json_line(general)
+    assert watch._format_json(response, hex_leases=False) == replies.json_line(general)
     assert replies.show_as(hex=True)(data) == b"".join(b"\\x%02x" % byte for byte in data)
     assert quoted(data + b"\n") == quoted(data)[:-1] + '\\n"'

@@ -52,7 +52,7 @@ async def test_a_tick_that_is_being_claimed_at_close_is_delivered_or_logged(
 
     ticks = client.every("ticks", seconds=0.001)
     schedule = getattr(ticks, "_iterator", ticks)
-    attempt, schedule._attempt = schedule._attempt, close_and_attempt
+    attempt, schedule._attempt_claim = schedule._attempt_claim, close_and_attempt
     schedule._limits = type(schedule._limits)(release_timeout_s=BOUND_S if is_answered else 0)
     if is_answered:
         assert await done(client.txn([(await following(ticks)).held]))

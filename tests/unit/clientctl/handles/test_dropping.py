@@ -194,7 +194,7 @@ def test_a_loop_that_is_running_ends_with_its_client(cluster, other):
 def test_a_second_reader_of_a_watch_has_its_own_timeout(other):
     with other.watch("k") as watch, ThreadPoolExecutor(1) as threads:
         first = threads.submit(next, watch)
-        block_until(watch._filling.locked)
+        block_until(watch._fill_lock.locked)
         with pytest.raises(WaitTimeout, match=r"0\.001 s"):
             watch.receive(timeout=0.001)
         other.put("k", "v")

@@ -119,7 +119,7 @@ async def test_a_refused_cache_is_logged_once(cluster, caplog, monkeypatch):
     async with Client(cluster.endpoints, timeout=BOUND_S) as client:
         cache = client.cache("c/")
         with monkeypatch.context() as patch:
-            patch.setattr(cache._follower, "_watch", refuse)
+            patch.setattr(cache._follower, "_apply_events_until_fork", refuse)
             await cache.__aenter__()
             await trio.to_thread.run_sync(block_until, lambda: len(refusals) > 2)
         await trio.to_thread.run_sync(block_until, lambda: len(logged(caplog)) > 1)

@@ -97,7 +97,7 @@ class Nodes:
         for name in made.names_in(Phase.STAGE_DATA):
             restorer.discard(name)
             self.fill(own[name]["incoming"], text)
-            restorer._save(name, own[name], restorer.STAGED)
+            restorer._save_stage(name, own[name], restorer.STAGED)
         for name in filter(own.get, made.names_in(Phase.STOP_NODES)):
             restorer.stop(name, own[name])
         for name in made.names_in(Phase.SWITCH_DATA):

@@ -204,11 +204,11 @@ class Cluster:
 class _Delivery(delivery.Delivery):
     """Leaves out the directory, the members and the clients."""
 
-    _check_directory = _remember = _record_last_seen = lambda *_: None
-    _change_members = _check_client = _client = lambda *_: None
+    _check_directory = _record_observation = _record_last_seen = lambda *_: None
+    _change_members = _check_client = _operator_client = lambda *_: None
 
     def _check_servers(self):
-        self._until_healthy()
+        self._wait_until_healthy()
 
     def _install_folders(self, machines):
-        self._ask(delivery.Request.INSTALL, machines)
+        self._send_to_each(delivery.Request.INSTALL, machines)

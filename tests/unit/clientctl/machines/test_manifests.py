@@ -117,7 +117,7 @@ def test_a_silent_holder_loses_its_lock_and_then_changes_nothing(connection, tmp
     (tmp_path / "machine/reply").write_text("x" * unread_bytes)
     assert connection.call(claim.lock, holder="first", wait_s=0) == ""
     awake = threading.Event()
-    connection._take = lambda _: awake.wait()
+    connection._dispatch_reply = lambda _: awake.wait()
     read = {"call": f"{claim.__name__}:read_files", "arguments": {"directory": "/", "patterns": ["reply"]}}
     hurry = {"call": f"{claim.__name__}:lock", "arguments": {"holder": "first", "wait_s": 0, "silence_s": 0}}
     for request in (read, read, hurry):

@@ -369,7 +369,7 @@ def interrupt(nodes, command, text, switched=(), moved=()):
     steps = [step for step in made.steps if step.phase is not Phase.SWITCH_DATA or step.name in switched]
     nodes.apply(seen, record, replace(made, steps=steps), text)
     if moved:
-        restorer._save("n1", nodes.seen().volumes["n1"]["records"][-1], restorer.EMPTYING)
+        restorer._save_stage("n1", nodes.seen().volumes["n1"]["records"][-1], restorer.EMPTYING)
         (aside := Path(f"{nodes.root}{restorer.earlier_data('n1', record['id'])}")).mkdir()
         for file in moved:
             (nodes.root / "var/lib/raftd/n1" / file).rename(aside / file)

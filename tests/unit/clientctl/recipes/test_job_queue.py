@@ -98,7 +98,7 @@ async def test_a_waiting_worker_gets_the_job_of_a_dead_one(on_trio):
     await on_trio.put(f"q/claims/{await queue.put('job')}", lease=lease)
 
     async def expire():
-        await until(lambda: on_trio._watches._live)
+        await until(lambda: on_trio._watches._live_by_id)
         await on_trio.lease_revoke(lease)
 
     async with trio.open_nursery() as tasks:
@@ -401,8 +401,8 @@ async def test_a_timer_that_expires_just_before_the_dispatcher_sleeps_wakes_it(o
     def then_let_time_pass(self):
         is_current = end_futile_waits(self)
         for waiter in self._waiters:
-            if timer == "pause" and self._turn_at:
-                self._turn_at = trio.current_time()
+            if timer == "pause" and self._next_claim_at:
+                self._next_claim_at = trio.current_time()
             elif timer == "timeout":
                 waiter.timeout_s = min(waiter.timeout_s, trio.current_time() - waiter.arrived_at)
         return is_current

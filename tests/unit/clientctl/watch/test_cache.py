@@ -75,13 +75,13 @@ async def test_it_reloads_when_its_events_are_compacted(endpoint_of_either, writ
     async with Client([endpoint_of_either]) as client:
         await client.put("c/gone", "1")
         cache = client.cache("c/")
-        watch = cache._follower._watch
+        watch = cache._follower._apply_events_until_fork
 
         async def late_watch():
             await may_watch.wait()
             await watch()
 
-        monkeypatch.setattr(cache._follower, "_watch", late_watch)
+        monkeypatch.setattr(cache._follower, "_apply_events_until_fork", late_watch)
         async with cache:
             await client.delete("c/gone")
             await client.put("c/new", "1")

@@ -248,7 +248,7 @@ async def test_the_count_is_shown_every_half_minute(
     mirror = Mirror(None, None)
     mirror.count = 5
     with trio.move_on_after(61):
-        await mirror_command._report(mirror)
+        await mirror_command._report_count_periodically(mirror)
     assert capfdbinary.readouterr().out == b"5\n5\n"
 
 
