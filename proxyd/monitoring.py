@@ -25,6 +25,9 @@ from raftd.shared.tasks.clock import current_time
 
 
 class ProxyMonitoring:
+    """Builds `pages`, the HTTP endpoints of one proxy: health checks, metrics and the web pages. Each check
+    returns the reason why it fails, or an empty string if it passes."""
+
     def __init__(
         self,
         proxy: Proxy,
@@ -73,7 +76,8 @@ class ProxyMonitoring:
         try:
             await invoke(self._proxy.anonymous.kv.range, request.SerializeToString(), call)
         except Status as status:
-            if not errors.USER_EMPTY.matches(status):  # authentication is on
+            # With authentication on, this refusal shows that a node answers.
+            if not errors.USER_EMPTY.matches(status):
                 raise
         return ""
 

@@ -72,7 +72,7 @@ class Proxy:
         self.anonymous = UserProxy(self._shared, self.endpoints, ignore)
         """Serves the callers without credentials."""
         self.users: set[UserProxy] = set()
-        self._ended_users: Counter[str] = Counter()
+        self._counters_of_removed_users: Counter[str] = Counter()
         self.alarms = Alarms(self.table, self.anonymous.nodes)
         self.table_service = TableService(
             table=self.table,
@@ -120,7 +120,7 @@ class Proxy:
 
     def counters(self) -> dict[str, int]:
         """Return the counters since the process started, summed over all users."""
-        counters = self._ended_users.copy()
+        counters = self._counters_of_removed_users.copy()
         for proxy in (self.anonymous, *self.users):
             counters.update(proxy.counters())
         counters["leader_changes"] = self.table.leader_changes
@@ -140,4 +140,4 @@ class Proxy:
     def remove_user(self, proxy: UserProxy) -> None:
         """Remove a user's proxy that has stopped, keeping its counts."""
         self.users.remove(proxy)
-        self._ended_users.update(proxy.counters())
+        self._counters_of_removed_users.update(proxy.counters())

@@ -36,9 +36,10 @@ from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import start_supervised
 
 SHUTDOWN_STREAMS_S: Final = 1.2
-"""Time for the pending operations of relayed streams."""
+"""At shutdown, the time for the pending operations of relayed streams."""
 SHUTDOWN_DRAIN_S: Final = 2.5
-"""Time for unary calls after that. With `SHUTDOWN_STEP_S`, the sum must stay below the daemon's 5 s."""
+"""At shutdown, the time that unary calls get after the streams have ended. With `SHUTDOWN_STEP_S`, the sum
+must stay below the daemon's 5 s."""
 
 
 async def run(
@@ -61,7 +62,7 @@ async def run(
     return daemon.EXIT_OK
 
 
-def _proxies(
+def _build_proxy(
     configuration: ProxyConfiguration,
     security: Security,
     log: structlog.stdlib.BoundLogger,
@@ -102,7 +103,7 @@ async def _serve(
     """Serve one cluster until asked to stop, or until another cluster replaces it. In that case all cached
     state is invalid and clients must reconnect. Return the port, and the successor for the next call."""
     log = structlog.get_logger()
-    proxy, users = _proxies(configuration, security, log, successor)
+    proxy, users = _build_proxy(configuration, security, log, successor)
     services = users.services()
     stopping, streams_max = process.shutdown_requested.is_set, configuration.max_concurrent_streams
     proxy_monitoring = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)

@@ -55,6 +55,7 @@ class LeaderLink:
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self.pipeline, result.error, self._refused)
+        # Pause before the next attempt, but only until the leader or the address for writes changes.
         with self._table.as_long_as(lambda: self._route() == self._last_route):
             await trio.sleep(redial_pause_s())
         return True

@@ -36,8 +36,8 @@ def nearest(
         return frozenset(candidates)
     shortest_s = min(measured.values())
     if read_from == AUTO and leader is not None and leader.round_trip_s is not None:
-        lead_s = LEADER_NEARER_S / (HYSTERESIS if leader in before else 1)
-        if len(measured) == len(followers) and shortest_s - leader.round_trip_s > lead_s:
+        required_advantage_s = LEADER_NEARER_S / (HYSTERESIS if leader in before else 1)
+        if len(measured) == len(followers) and shortest_s - leader.round_trip_s > required_advantage_s:
             return frozenset([leader])
     slack_s = max(EQUALLY_NEAR_S, EQUALLY_NEAR_PART * shortest_s)
     return frozenset(

@@ -87,7 +87,7 @@ class NodeLink:
         """Make one call and return its serialized reply. Raises Status, UNAVAILABLE without a connection."""
         timeout = None if deadline == math.inf else max(0.001, deadline - current_time())
         with self._calls:
-            return await self._open_channel().unary(
+            return await self._current_channel().unary(
                 method, request, timeout=timeout, raw=True, metadata=metadata, as_chunks=as_chunks
             )
 
@@ -95,9 +95,9 @@ class NodeLink:
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
     ) -> AbstractAsyncContextManager[MessageStream]:
         """Open a stream on this link's connection. Raises Status UNAVAILABLE if there is none."""
-        return self._calls.counting(self._open_channel().stream(method, request, metadata=metadata))
+        return self._calls.counting(self._current_channel().stream(method, request, metadata=metadata))
 
-    def _open_channel(self) -> Channel:
+    def _current_channel(self) -> Channel:
         if self._channel is None:
             raise MOVED.status()
         return self._channel
@@ -144,7 +144,7 @@ class NodeLink:
 
     async def next_attempt(self) -> Attempt:
         """See `raftd.shared.session.driver.Route`."""
-        return Attempt(self._open_channel().stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}))
+        return Attempt(self._current_channel().stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}))
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self._pipeline, error := result.error)

@@ -37,6 +37,7 @@ class NodeSelector:
         self._turn = 0
         self._ranks: dict[NodeView, Rank] = {}
         self._table_version = -1
+        """The version of the leader table from which `_ranks` was computed."""
 
     def ranks(self) -> dict[NodeView, Rank]:
         """Return the nodes with their ranks, the best first."""
@@ -73,6 +74,8 @@ class NodeSelector:
         if first.reads_in_flight and ranks[first] is Rank.NEAREST:
             first = _spill_over(first, ranks)
         order, now = [first] + [view for view in ranks if view is not first], current_time()
+        # The sort is stable. It also moves cut-off and unhealthy nodes back, so that they do not overtake a
+        # node that is merely avoided.
         if any(view.avoided_until > now for view in order):
             order.sort(key=lambda view: view.avoided_until > now or ranks[view] >= Rank.CUT_OFF)
         return order
@@ -103,15 +106,15 @@ def _is_as_near(view: NodeView, other: NodeView) -> bool:
 
 def _spill_over(chosen: NodeView, ranks: dict[NodeView, Rank]) -> NodeView:
     """Return a more distant follower if it would answer clearly sooner, and otherwise `chosen`."""
-    others = [view for view, rank in ranks.items() if rank is Rank.FOLLOWER]
-    if not others:
+    followers = [view for view, rank in ranks.items() if rank is Rank.FOLLOWER]
+    if not followers:
         return chosen
     now = current_time()
-    other = min(others, key=lambda view: _answer_s(view, now))
-    return other if _answer_s(other, now) + SPILL_OVER_S < _answer_s(chosen, now) else chosen
+    other = min(followers, key=lambda view: _estimated_read_s(view, now))
+    return other if _estimated_read_s(other, now) + SPILL_OVER_S < _estimated_read_s(chosen, now) else chosen
 
 
-def _answer_s(view: NodeView, now: float) -> float:
-    """Estimate how long a read takes at a node: as long as its oldest one has been in flight, if that exceeds
-    the network's share."""
+def _estimated_read_s(view: NodeView, now: float) -> float:
+    """Estimate how long a read takes at a node: as long as its oldest one has been in flight, but at least as
+    long as the round trips on the network."""
     return max(view.network_s, now - next(iter(view.reads_in_flight.values()), now))

@@ -1,5 +1,5 @@
 """Decides whether another cluster, which answers at one of a proxy's addresses, has replaced the one that the
-proxy serves. The functions have no clock and change nothing."""
+proxy serves. Such a cluster is called the *successor*. The functions have no clock and change nothing."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -109,6 +109,8 @@ def _is_successor(served: ServedCluster, address: str, update: TableUpdate) -> b
         # An old or newly bootstrapped cluster can appear by accident, so require half the members' addresses.
         return _is_displaced_by(served, lineage.id)
     advertised = [address_of_url(url) for member in served.members for url in member.client_urls]
+    # A recovered copy of some other cluster counts if it answers at the address of a member, or else if the
+    # two clusters have not been seen running side by side.
     is_in_place = address in advertised or any(view.address == address for view in _last_views(served))
     return is_in_place or not _has_coexisted(served, address)
 
@@ -121,10 +123,10 @@ def _lacks_users(served: ServedCluster, update: TableUpdate) -> bool:
 
 def _is_related(served: ServedCluster, update: TableUpdate) -> bool:
     """True if the foreign cluster shares its past with the served one, or with one that was served before."""
-    own = {served.id, *served.seen_clusters.abandoned}
+    known_ids = {served.id, *served.seen_clusters.abandoned}
     if served.lineage:
-        own.update(fork.parent for fork in served.lineage.ancestors)
-    return not own.isdisjoint([update.cluster_id, *(fork.parent for fork in update.history.ancestors)])
+        known_ids.update(fork.parent for fork in served.lineage.ancestors)
+    return not known_ids.isdisjoint([update.cluster_id, *(fork.parent for fork in update.history.ancestors)])
 
 
 def _is_displaced_by(served: ServedCluster, cluster_id: int) -> bool:

@@ -23,6 +23,8 @@ ANSWER_S: Final = ATTEMPT_S / 2
 
 
 class MemberReports:
+    """A cache of each live member's latest report, shared by all open status pages."""
+
     def __init__(self, table: LeaderTable, nodes: LeaderWatch) -> None:
         self._table = table
         self._nodes = nodes

@@ -22,6 +22,8 @@ from raftd.shared.tasks.clock import current_time
 
 
 class StatusPage:
+    """Serves the status page and `/status.json`."""
+
     def __init__(self, proxy: Proxy) -> None:
         self._proxy = proxy
         self._reports = MemberReports(proxy.table, proxy.endpoints)
@@ -39,7 +41,7 @@ class StatusPage:
     async def status(self) -> dict[str, Any]:
         """Return the page's data. `alarms` is null if they are unknown. `leader` is null if none is known,
         and `reason` may then say why."""
-        async with trio.open_nursery() as asking:  # a hung leader delays both
+        async with trio.open_nursery() as asking:  # concurrently, because a hung leader delays both requests
             asking.start_soon(self._reports.update)
             alarms = await self._alarms()
         table, reports = self._proxy.table, self._reports.current()
@@ -63,8 +65,8 @@ class StatusPage:
             "backup_age_s": self._proxy.backup_age.seconds(),
             "counters": self._proxy.counters(),
             "durations": {
-                "reads": _counted(self._proxy.admission.traffic.read_durations),
-                "writes": _counted(self._proxy.admission.traffic.write_durations),
+                "reads": _histogram_json(self._proxy.admission.traffic.read_durations),
+                "writes": _histogram_json(self._proxy.admission.traffic.write_durations),
             },
         }
 
@@ -116,5 +118,5 @@ def _quorum(reports: Reports) -> dict[str, Any]:
     }
 
 
-def _counted(durations: Histogram) -> dict[str, Any]:
+def _histogram_json(durations: Histogram) -> dict[str, Any]:
     return {"bounds_s": durations.bounds_s, "counts": [count for _, count in durations.cumulative()]}

@@ -17,7 +17,8 @@ CONNECTIONS_MAX: Final = OPERATIONS // 4
 @dataclass(slots=True, eq=False)
 class ConnectionState:
     """The node that serves a client connection's serializable reads, and the highest revision that the
-    connection has seen. Nodes serve connections round-robin, by `number`."""
+    connection has seen. `number` identifies the connection to the nodes, which take turns between the reads
+    of different connections."""
 
     node: int = 0
     revision: int = 0

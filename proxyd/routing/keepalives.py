@@ -38,13 +38,15 @@ class _Waiter:
     def __init__(self, call: Call, count: int, done: OnRenewed) -> None:
         self.call = call
         self._replies: list[LeaseKeepAliveResponse | Status | None] = [None] * count
-        self._left = count
+        self._unanswered = count
         self._done = done
 
     def on_answered(self, position: int, reply: LeaseKeepAliveResponse | Status) -> None:
+        """Record the reply for one lease. Once all have arrived, pass on those that precede the first
+        failure. The call itself fails only if its first lease has failed."""
         self._replies[position] = reply
-        self._left -= 1
-        if self._left:
+        self._unanswered -= 1
+        if self._unanswered:
             return
         responses: list[LeaseKeepAliveResponse] = []
         for answer in self._replies:
@@ -80,7 +82,8 @@ class _Renewal:
 
 
 class KeepAlives:
-    """Invariant: an unanswered renewal is in `_unsent` or `_sent`, keyed by its lease id."""
+    """Sends one user's keepalives to the leader. Invariant: an unanswered renewal is in `_unsent` or `_sent`,
+    keyed by its lease id."""
 
     def __init__(self, table: LeaderTable, nodes: Nodes, refused: Refused = ignore) -> None:
         self._refused = refused
@@ -114,13 +117,13 @@ class KeepAlives:
                 self._work = trio.Event()
                 await self._work.wait()
             links = self._nodes.links_to_leader()
-            if not (links and await self._follow(links[0])):
+            if not (links and await self._serve_on_stream(links[0])):
                 await pause(self._table)
 
-    async def _follow(self, link: NodeLink) -> bool:
+    async def _serve_on_stream(self, link: NodeLink) -> bool:
         """Serve renewals on one stream until it ends or the leader changes. Return True if the stream ended
         because the node refused one lease; the other renewals can then be resent immediately."""
-        is_answered = False
+        may_resend_at_once = False
         with self._table.as_long_as(lambda: self._table.write_address() in (None, link.address)):
             async with trio.open_nursery() as nursery:
                 try:
@@ -128,18 +131,19 @@ class KeepAlives:
                         nursery.start_soon(self._send, stream)
                         await self._receive(stream)
                 except Status as status:
-                    is_answered = is_permanent(status) and self._take_refusal(status)
+                    may_resend_at_once = is_permanent(status) and self._answer_refused(status)
                 except StreamEnded, OSError:
                     pass  # the renewals go to the next leader
                 nursery.cancel_scope.cancel()
+        # The stream has ended, so its unanswered renewals must be sent again on the next one.
         sent, self._sent = self._sent, {}
         for lease, renewal in sent.items():
             if lease in self._unsent:
                 renewal.waiters += self._unsent[lease].waiters
             self._unsent[lease] = renewal
-        return is_answered
+        return may_resend_at_once
 
-    def _take_refusal(self, status: Status) -> bool:
+    def _answer_refused(self, status: Status) -> bool:
         """Answer the renewals that a refusal applies to. Return False if there are none."""
         if errors.PERMISSION_DENIED_ERROR.matches(status) and self._sent:
             # Nodes answer in order, so the oldest unanswered lease is the one that the user may not renew.

@@ -31,8 +31,8 @@ _RANGE, _TXN = _KV.methods_by_name["Range"], _KV.methods_by_name["Txn"]
 
 
 class LargeRanges:
-    """This class needs no memory limit of its own. Unsent replies are limited by
-    `raftd.serving.admission.unsent`, and each node builds only one large reply at a time."""
+    """Fetches one user's large ranges. This class needs no memory limit of its own. Unsent replies are
+    limited by `raftd.serving.admission.unsent`, and each node builds only one large reply at a time."""
 
     def __init__(self, table: LeaderTable, endpoints: HasLinks, counters: ReadCounters) -> None:
         self._table = table

@@ -37,8 +37,8 @@ class Nodes:
         self._forwards = forwards
 
     async def ask_leader(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        """Make an idempotent call to the leader. Without a leader any node answers, with etcd's error for
-        that."""
+        """Make an idempotent call to the leader. Without a leader any node answers, with etcd's error for a
+        missing leader."""
         return await self.ask_any(method, request, call, order=self._leader_first)
 
     async def ask_any(
@@ -62,7 +62,7 @@ class Nodes:
         async def attempt(view: NodeView) -> bytes:
             link = self._endpoints.links[view.address]
             # A lost node's connection stays open so that its writes can finish. This call is idempotent, so
-            # it does not wait for that, and is retried at another node.
+            # it does not wait for the lost node, and is retried at another node.
             with self._table.as_long_as(lambda: view.live or not self._table.live_nodes()):
                 reply: bytes = await link.unary(method, request, deadline, metadata)
                 return reply

@@ -32,6 +32,8 @@ _WRITES_KEYS: Final = {Kind.PUT: _KV["Put"], Kind.DELETE_RANGE: _KV["DeleteRange
 
 
 class ClusterBackend(Backend):
+    """Passes one user's reads, writes and keepalives on to the nodes."""
+
     def __init__(
         self,
         table: LeaderTable,
@@ -62,7 +64,8 @@ class ClusterBackend(Backend):
         self._writes.add(kind, request, call)
 
     def _on_compacted(self, request: bytes, call: Call) -> None:
-        if call.status is None:  # the leader table would learn of it only after the reply
+        # On success; the leader table would report the compaction only after the reply.
+        if call.status is None:
             self._table.on_compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
 
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:

@@ -26,6 +26,7 @@ from raftd.shared.transport.stream import StreamEnded
 
 _Forward = Callable[[MethodDescriptor, Any, Call], Awaitable[bytes | None]]
 _WAITING: Final = {"Lock", "Campaign"}
+"""The methods whose calls may wait indefinitely, for their turn at a lock or in an election."""
 _SERVICES: Final = (
     rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"],
     rpc_pb2.DESCRIPTOR.services_by_name["Cluster"],
@@ -71,7 +72,7 @@ class Forwarded:
             case "Unlock" | "Proclaim" | "Leader" | "Resign":
                 return partial(self._nodes.call_leader, again=True)
             case "Lock" | "Campaign":
-                return self._queue_up
+                return self._lock_or_campaign
             case "Authenticate":
                 return self._authenticate
             case "Status":
@@ -85,7 +86,7 @@ class Forwarded:
             case _:
                 return partial(self._nodes.call_leader, again=False)
 
-    async def _queue_up(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
+    async def _lock_or_campaign(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         """Forward a Lock or Campaign call. With a lease it can be retried, because its queue key is derived
         from the lease. Without one, the leader grants a lease that the proxy does not know."""
         if method.name == "Lock":
@@ -133,7 +134,7 @@ class Forwarded:
     async def _observe(self, method: MethodDescriptor, request: LeaderRequest, call: Call) -> None:
         """Stream an election's leaders until the client disconnects. After a change of node, values already
         sent are skipped."""
-        last_sent = (0, 0)
+        last_sent = (0, 0)  # the create revision and the mod revision
         while True:
             link = await self._nodes.leader_link(call)
             try:

@@ -35,6 +35,8 @@ _REPORT = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 
 
 class TableService(TableFrontend):
+    """Streams the proxy's view of the cluster to its clients, and answers their requests for reports."""
+
     def __init__(
         self,
         table: LeaderTable,

@@ -76,7 +76,7 @@ class UsageService:
 
     async def top(self, request: TopRequest, call: Call) -> TopResponse:
         if self._table.has_users or not self._table.knows_users:
-            await self._nodes.ask_any(_AUTH_STATUS, b"", call)  # only root may call it
+            await self._nodes.ask_any(_AUTH_STATUS, b"", call)  # raises unless the caller is root
         of_siblings = await self._siblings.usage(request)
         return added_up([self._admission.top(request.rows), *of_siblings], request.rows)
 

@@ -1,4 +1,5 @@
-"""How siblings find and ask each other: by gRPC on Unix sockets in one directory.
+"""How siblings find and ask each other: by gRPC on Unix sockets in one directory. *Siblings* are proxyd
+processes on one machine that share a --siblings-dir.
 
 A socket is named after its proxyd's listen address. Only the directory's permissions protect it.
 """

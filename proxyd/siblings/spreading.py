@@ -1,5 +1,5 @@
-"""Rebalances the clients after a sibling has started, because a load balancer only distributes new
-connections.
+"""Rebalances the clients after a sibling (another proxyd on this machine) has started, because a load
+balancer only distributes new connections.
 
 A proxy *hands back* a connection by making its client reconnect through the balancer. Only connections that
 are older than the sibling's start are handed back, so no connection moves twice for the same start, whatever
@@ -27,20 +27,21 @@ TOLERATED_SHARE: Final = 0.1
 """A proxyd may keep this much more than the average."""
 
 
-def surplus(own: int, others: Sequence[int]) -> int:
+def surplus(own: int, sibling_counts: Sequence[int]) -> int:
     """Return how many connections to hand back in this round, given how many each proxyd has."""
-    average = (own + sum(others)) / (1 + len(others))
+    average = (own + sum(sibling_counts)) / (1 + len(sibling_counts))
     return min(int(own - average), MOVES_PER_ROUND_MAX) if own > average * (1 + TOLERATED_SHARE) else 0
 
 
 async def keep_spread(siblings: Siblings, balancer: Balancer, on_moved: Callable[[Set[str]], None]) -> None:
     """Run until cancelled. `on_moved` gets the peers of the connections that were handed back."""
-    known, arrived_at, rounds_left = await siblings.present(), -math.inf, 0
+    known, sibling_started_at, rounds_left = await siblings.present(), -math.inf, 0
     while True:
         await trio.sleep(ROUND_S)
         former, known = known, await siblings.present()
+        # A sibling has started or restarted since the last round.
         if known.items() - former.items():
-            arrived_at, rounds_left = current_time(), QUIET_ROUNDS
+            sibling_started_at, rounds_left = current_time(), QUIET_ROUNDS
         if not rounds_left:
             continue
         reports = (await siblings.reports()).values()
@@ -49,7 +50,7 @@ async def keep_spread(siblings: Siblings, balancer: Balancer, on_moved: Callable
             continue  # a client could land on a sibling that cannot serve it
         rounds_left -= 1
         count = surplus(balancer.connections, counts)
-        if count and (peers := balancer.hand_back(count, arrived_at)):
+        if count and (peers := balancer.hand_back(count, sibling_started_at)):
             structlog.get_logger().info("handing clients back to the balancer", connections=len(peers))
             on_moved(peers)
             rounds_left = QUIET_ROUNDS

@@ -46,6 +46,9 @@ async def catch_up(
 
 
 class _CatchUp:
+    """The state of one catch-up. `run` chooses a node, and `drive` reads the history on a stream to that
+    node."""
+
     move_delay_s = 0.0
 
     def __init__(self, shared_watches: SharedWatches, watch: ClientWatch, feed: Feed) -> None:
@@ -66,16 +69,16 @@ class _CatchUp:
         sources = self._shared.sources
         if not verify_first:
             self._join_if_reached()  # the feed may have changed while this was queued
-        failed = ""
+        failed_address = ""
         while not self._done:
             if self._feed.is_blamed and not await sources.has_survivor():
                 self._feed.lost_nodes.clear()
             if self._feed.is_blamed:
                 self._watch.sink.on_failed(self._watch, self._shared.give_up(self._feed))
                 return
-            view = sources.choose(besides=failed)
-            if view is None or view.address == failed:
-                failed = ""
+            view = sources.choose(besides=failed_address)
+            if view is None or view.address == failed_address:
+                failed_address = ""
                 with trio.move_on_after(redial_pause_s()):
                     await sources.wait_change()
                 continue
@@ -87,10 +90,10 @@ class _CatchUp:
                 self._feed.lost_nodes.add(view.address)
                 # The range's feed may have taken down another node at the same moment.
                 await trio.sleep(redial_pause_s())
-            failed = "" if sources.has_better_node(view.address) else view.address
+            failed_address = "" if sources.has_better_node(view.address) else view.address
 
     async def drive(self, stream: MessageStream, is_leaving: Callable[[], bool]) -> None:
-        await self._ask_progress(stream, self._create())
+        await self._ask_progress(stream, self._create_request())
         while True:
             responses = await stream.receive_all()
             await trio.lowlevel.checkpoint_if_cancelled()  # the watch may have ended since they arrived
@@ -103,7 +106,7 @@ class _CatchUp:
                 await trio.sleep(POLL_S * random.uniform(*config.REDIAL_JITTER))
                 await self._ask_progress(stream)
 
-    def _create(self) -> WatchRequest:
+    def _create_request(self) -> WatchRequest:
         watch = self._watch
         key, range_end = watch.key_range
         create = WatchCreateRequest(

@@ -34,9 +34,9 @@ class Part:
         self.last: int = self.events[-1].kv.mod_revision
         encoded = response.SerializeToString()
         self.size_bytes = len(encoded)
-        self._encoded: dict[_Variant, bytes] = {self._variant(0, options): encoded}
+        self._encoded: dict[_Variant, bytes] = {self._cache_key(0, options): encoded}
 
-    def _variant(self, since: int, options: EventOptions) -> _Variant:
+    def _cache_key(self, since: int, options: EventOptions) -> _Variant:
         return options.no_put, options.no_delete, options.prev_kv, max(since, self.first)
 
     def encoded(self, since: int, options: EventOptions) -> bytes:
@@ -44,7 +44,7 @@ class Part:
         without other fields."""
         if self.last < since:
             return b""
-        variant = self._variant(since, options)
+        variant = self._cache_key(since, options)
         encoded = self._encoded.get(variant)
         if encoded is None:
             no_put, no_delete, prev_kv, _ = options
