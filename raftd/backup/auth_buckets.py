@@ -1,4 +1,5 @@
-"""Converts users, roles and permissions to and from the buckets of etcd's database file."""
+"""Converts users, roles and permissions to and from the buckets of etcd's database file. A *bucket* is
+bbolt's word for a table."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final

@@ -36,6 +36,7 @@ _EMPTY_BUCKETS: Final = (
     b"members_removed",
 )
 _UNSIGNED: Final = (1 << 64) - 1
+"""A mask that converts a signed 64-bit lease id to its unsigned form."""
 
 
 def write_snapshot(
@@ -79,12 +80,14 @@ def _keys(reader: Reader, state: State, checkpoint: Callable[[], None]) -> Itera
             if revision_key < compacted and (is_delete or revision_key in replaced):
                 continue
             if is_delete:
+                # etcd marks a tombstone with the suffix "t".
                 yield _revision(revision_key) + b"t", deleted_key_value(row)
             else:
                 yield _revision(revision_key), key_value_of(row)
 
 
 def _revision(revision_key: bytes) -> bytes:
+    """Convert a revision key to etcd's form, which has an underscore between revision and sub-revision."""
     return revision_key[:8] + b"_" + revision_key[8:]
 
 
@@ -92,4 +95,5 @@ def _leases(reader: Reader) -> Iterator[tuple[bytes, bytes]]:
     """Yield the leases in etcd's encoding: id and TTL. After a restore, each has its full TTL left."""
     for lease in sorted(all_leases(reader), key=lambda lease: lease.id & _UNSIGNED):
         identity = lease.id & _UNSIGNED
+        # The value is a protobuf message: the tag 0x08 precedes the id, and 0x10 the TTL.
         yield identity.to_bytes(8, "big"), b"\x08" + varint(identity) + b"\x10" + varint(lease.ttl_s)

@@ -70,11 +70,12 @@ def write_all(file: BinaryIO, data: bytes) -> None:
 
 @asynccontextmanager
 async def empty_change_buffer(node: Node, store: Store) -> AsyncIterator[None]:
-    """Merge the change buffer, and keep it empty, so that every release can read a copy that is made
-    meanwhile. Raises Status."""
+    """Merge the change buffer, in which flushes collect changed rows, into the tables. Keep it empty, so that
+    every release can read a copy that is made meanwhile. Raises Status."""
     await trio.to_thread.run_sync(check_disk_space, store)  # on a full disk, no flush would end
     with store.change_buffer.suspended():
         earlier_flush, deadline = node.applier.flush, current_time() + MERGE_WAIT_S
+        # A flush that began before the suspension may still add to the buffer, so wait for it to end too.
         while (earlier_flush and earlier_flush is node.applier.flush) or not store.change_buffer.is_empty:
             if current_time() >= deadline:
                 raise Status(errors.UNAVAILABLE, "raftd: the tables are still being flushed: retry later")
@@ -88,7 +89,7 @@ def make_copy(store: Store) -> Copy:
     with refused_if_full(store), ExitStack() as stack:
         file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=store.files, buffering=0)))
         copy = copy_into(store, file)
-        stack.pop_all()
+        stack.pop_all()  # keep the file open for the caller
     return copy
 
 

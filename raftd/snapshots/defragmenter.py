@@ -26,7 +26,7 @@ from raftd.store.snapshot import discard_part, stage_snapshot
 log = get_logger()
 
 _BUSY = errors.Error(errors.UNAVAILABLE, "raftd: this node is already replacing its data")
-_AWAY = errors.Error(
+_PEER_UNAVAILABLE = errors.Error(
     errors.FAILED_PRECONDITION, "raftd: another member is unavailable, and this one would have to restart"
 )
 COMPACTION_WAIT_S: Final = 30.0
@@ -105,7 +105,7 @@ class Defragmenter:
                 copy = await trio.to_thread.run_sync(self._write_copy)
             # The copy may have taken minutes, during which a member may have failed or the leader changed.
             if has_turn and not (await has_turn() and all(self._links.connected().values())):
-                raise _AWAY.not_done()
+                raise _PEER_UNAVAILABLE.not_done()
             await trio.to_thread.run_sync(self._stage, copy)
         finally:
             with trio.CancelScope(shield=True):
@@ -138,7 +138,7 @@ class Defragmenter:
                     break
                 await trio.sleep(RETRY_S)
             return
-        raise _AWAY.not_done()
+        raise _PEER_UNAVAILABLE.not_done()
 
     async def _are_peers_staying(self) -> bool:
         request, deadline = ReclaimRequest(sender=self._node.node_id), current_time() + ATTEMPT_S

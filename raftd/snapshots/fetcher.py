@@ -46,6 +46,7 @@ class SnapshotFetcher:
         self._links = links
         self._part = store.files / SNAPSHOT_PART_FILE
         self._head = peer_pb2.SnapshotPart()
+        """The first message of the stream, which has the copy's id, size and checksum, but no data."""
         self._leader = 0
         self._min_index = 0
         self._needed = trio.Event()
@@ -113,13 +114,13 @@ class SnapshotFetcher:
                     data = b"".join(part.data for part in parts or await _received_parts(stream))
                     parts = []
                     await trio.to_thread.run_sync(write_all, cast(BinaryIO, file.wrapped), data)
-                    await self._received(len(data), file.fileno())
+                    await self._count_and_sync(len(data), file.fileno())
                     if current_time() >= logged_at + SLOW_INTERVAL_S:
                         logged_at = current_time()
                         percent = 100 * self.received_bytes // self.size_bytes
                         log.info("fetching a snapshot", percent=percent)
 
-    async def _received(self, count: int, descriptor: int) -> None:
+    async def _count_and_sync(self, count: int, descriptor: int) -> None:
         """Count received bytes, and sync periodically. Raises Status if disk space is running out."""
         synced = self.received_bytes // config.COPY_SYNCED_BYTES
         self.received_bytes += count

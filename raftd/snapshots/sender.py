@@ -138,7 +138,7 @@ class CopySender:
                 await _delete(copy)
                 raise Status(errors.UNAVAILABLE, "raftd: the copy is too old: request a new snapshot")
         trimming.pin(self, copy.last_index)
-        copy_id = secrets.randbits(63) + 1
+        copy_id = secrets.randbits(63) + 1  # never 0, which a request has if there is nothing to resume
         self._offered = _Offered(copy_id, copy, last_term, awake_time())
         return self._offered
 

@@ -39,8 +39,9 @@ from raftd.store.tables.write_transaction import WriteTransaction
 
 
 class AppliedState:
-    """Invariants: entries are applied in log order, without gaps. At most one flush is in progress; if the
-    memtables fill up meanwhile, the caller applies nothing until that flush has ended (`is_stalled`)."""
+    """Holds the memtables, and decides when to flush them. Invariants: entries are applied in log order,
+    without gaps. At most one flush is in progress; if the memtables fill up meanwhile, the caller applies
+    nothing until that flush has ended (`is_stalled`)."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -59,6 +60,8 @@ class AppliedState:
         self._is_dirty = False
         self._dirty_since = self._flush_at = math.inf
         self._merge_at = self._idle_at = -math.inf
+        """The change buffer, in which flushes collect changed rows, is merged into the tables at the earlier
+        of these times: an interval after the last flush began, or once writes have paused."""
 
     def note_applied(self, entry: Entry) -> None:
         """Record that the next entry has been applied to `tables`."""

@@ -24,6 +24,8 @@ log = get_logger()
 
 
 class Flusher:
+    """Runs the queued flushes in order. `run` is the body of the flush thread."""
+
     def __init__(
         self, store: Store, reports: Reports, log_progress: LogProgress, priority: LoopPriority
     ) -> None:
@@ -78,6 +80,7 @@ class Flusher:
 
     def _end_step(self, job: FlushJob, deadline: float) -> None:
         job.steps += 1
+        # A deadline of 0 has passed, so an urgent flush never waits for the event loop.
         self._priority.yield_until(0.0 if job.is_urgent else deadline)
 
     def _retry_until_space(self, job: FlushJob) -> None:
@@ -85,7 +88,7 @@ class Flusher:
         this flush, because a member that applies nothing must not keep running, least of all as the
         leader."""
         while True:
-            is_last = job.blocks_applying.wait(FULL_DISK_RETRY_S)
+            is_last_attempt = job.blocks_applying.wait(FULL_DISK_RETRY_S)
             if self._reports.has_failed:
                 return
             try:
@@ -95,5 +98,5 @@ class Flusher:
                 log.info("the disk has space again: the tables have been flushed")
                 return
             except DiskFull:
-                if is_last:
+                if is_last_attempt:
                     raise

@@ -40,23 +40,23 @@ class LogProgress:
         self.submitted = 0
         self._written = 0
         self._changed = threading.Condition()
-        self._is_awaited = False
+        self._has_waiting_thread = False
         """True if a thread may be in `wait`."""
         reports.end_threads.append(self._wake)
 
     def on_written(self, jobs: int) -> None:
         """Record that this many more jobs are on disk."""
         self._written += jobs
-        if self._is_awaited:
+        if self._has_waiting_thread:
             self._wake()
 
     def wait(self, jobs: int) -> bool:
         """Wait until this many jobs are on disk. Return False if a thread has failed."""
         with self._changed:
             # Set this before reading `_written`, which the log thread may be changing.
-            self._is_awaited = True
+            self._has_waiting_thread = True
             self._changed.wait_for(lambda: self._reports.has_failed or self._written >= jobs)
-            self._is_awaited = False
+            self._has_waiting_thread = False
         return not self._reports.has_failed
 
     def _wake(self) -> None:

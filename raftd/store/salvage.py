@@ -34,6 +34,7 @@ def member_id_in(directory: Path, file: str, key: bytes) -> int | None:
     """Return the member id in the first field of the `meta` record `key` in a database file; None if the
     record is unreadable."""
     with suppress(StoreRefused):
+        # Both the identity record and the state record have three fields.
         member_id: int = unseal(key, _record(directory, file, META, key), 3)[0]
         return member_id
     return None

@@ -53,6 +53,8 @@ def verify(store: Store) -> Verification:
 
 
 class _Scrub:
+    """The checks of one scrub. Call `check_meta` first: it loads what the other checks compare with."""
+
     def __init__(self) -> None:
         self.problems: list[StoreRefused] = []
         self._position: LogPosition | None = None

@@ -29,8 +29,8 @@ QUEUED_LOG_JOBS_MAX: Final = OPERATIONS
 
 
 class Writer:
-    """Log writes and flushes are each run and reported in submission order. After an error nothing more is
-    reported, and no further LMDB commit starts."""
+    """Owns the two threads. Log writes and flushes are each run and reported in submission order. After an
+    error nothing more is reported, and no further LMDB commit starts."""
 
     def __init__(
         self, store: Store, done: Callable[[list[Report]], None], priority: LoopPriority | None = None

@@ -7,9 +7,9 @@ from raftd.shared.encoding.protobuf_wire import varint
 from raftd.shared.http2.chunks import Chunks, Serialized, pieces_of
 from raftd.shared.session.fast_codec import header_only
 
-_WATCH_ID_TAG: Final = b"\x10"
-_FRAGMENT: Final = b"\x38\x01"
-_EVENTS_TAG: Final = b"\x5a"
+_WATCH_ID_TAG: Final = b"\x10"  # field 2, varint: `WatchResponse.watch_id`
+_FRAGMENT: Final = b"\x38\x01"  # field 7, true: `WatchResponse.fragment`
+_EVENTS_TAG: Final = b"\x5a"  # field 11, length-delimited: `WatchResponse.events`
 _NOT_COPIED_BYTES: Final = 1 << 16
 """Events this large are not copied into one buffer with their header: a deletion may produce hundreds of
 megabytes."""

@@ -1,8 +1,9 @@
 """An index of watched ranges, which finds those that contain a key without scanning them all.
 
-A range is (start, end) with start ≤ key < end; an `end` of None is unbounded. Members with the same range
-share a `Group`. Single-key groups are in a dictionary. The others are in an interval tree, stored as a sorted
-list and rebuilt periodically; ranges added since the last rebuild are scanned linearly.
+A range is (start, end) with start ≤ key < end; an `end` of None is unbounded. The *members* are what is
+indexed, such as watchers; those with the same range share a `Group`. Single-key groups are in a dictionary.
+The others are in an interval tree, stored as a sorted list and rebuilt periodically; ranges added since the
+last rebuild are scanned linearly.
 """
 
 from collections.abc import Iterator
@@ -70,7 +71,7 @@ class RangeIndex[T]:
             del self._keys[group.start]
         else:
             self._emptied += 1
-            # Not in `matching`, which may never be called.
+            # Rebuild here, because `matching` may never be called, and the emptied groups would pile up.
             if self._emptied > max(REBUILD_AFTER, len(self._groups) - len(self._keys)):
                 self._rebuild()
 
@@ -98,19 +99,21 @@ class RangeIndex[T]:
         found.sort(key=lambda group: group.start)
         self._tree, self._recent, self._emptied = found, [], 0
         self._max_ends = [group.end for group in found]
-        self._fill(0, len(found))
+        self._fill_max_ends(0, len(found))
 
-    def _fill(self, low: int, high: int) -> None:
+    def _fill_max_ends(self, low: int, high: int) -> None:
         """Set `_max_ends[middle]` to the greatest end of the subtree [low, high)."""
         if high - low <= 1:
             return
         middle = (low + high) // 2
-        self._fill(low, middle)
-        self._fill(middle + 1, high)
+        self._fill_max_ends(low, middle)
+        self._fill_max_ends(middle + 1, high)
         for begin, end in ((low, middle), (middle + 1, high)):
             if begin < end:
-                mine, theirs = self._max_ends[middle], self._max_ends[(begin + end) // 2]
-                self._max_ends[middle] = None if mine is None or theirs is None else max(mine, theirs)
+                own_end, child_end = self._max_ends[middle], self._max_ends[(begin + end) // 2]
+                self._max_ends[middle] = (
+                    None if own_end is None or child_end is None else max(own_end, child_end)
+                )
 
     def _search(self, key: bytes) -> Iterator[Group[T]]:
         pending = [(0, len(self._tree))]

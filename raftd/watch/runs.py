@@ -1,5 +1,8 @@
 """Stores a revision with a very large number of events, such as a large deletion, in little more memory than
-its serialized message. As separate objects, a million events would take three times as much."""
+its serialized message. As separate objects, a million events would take three times as much.
+
+So consecutive events are joined into *runs*: single `Change` objects that hold many encoded events.
+"""
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator

@@ -13,7 +13,7 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
 
-_FREE: Final = frozenset(
+_NEED_NO_PERMISSION: Final = frozenset(
     {
         Kind.REGISTER,
         Kind.CLOSE,
@@ -77,7 +77,7 @@ class Authorizer:
 
     def check_command(self, kind: int, key: bytes, request: bytes) -> None:
         """Authorize a command. A non-empty `key` marks a plain put, whose `request` is the value."""
-        if kind in _FREE:
+        if kind in _NEED_NO_PERMISSION:
             return
         self.check_signed_in()
         if self._is_root:

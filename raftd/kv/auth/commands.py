@@ -53,8 +53,9 @@ def _enable(policy: Policy, request: auth_pb2.AuthEnableRequest) -> Policy:
 def _disable(policy: Policy, request: auth_pb2.AuthDisableRequest) -> Policy:
     if not policy.enabled:
         return policy
+    # Dropping the signing key revokes all tokens. Older versions of the policy keep the key.
     token_key = b"" if policy.version >= POLICY_VERSION else policy.token_key
-    return _next(policy, enabled=False, token_key=token_key)
+    return _next_revision(policy, enabled=False, token_key=token_key)
 
 
 def _add_user(policy: Policy, request: auth_pb2.AuthUserAddRequest) -> Policy:
@@ -68,19 +69,21 @@ def _add_user(policy: Policy, request: auth_pb2.AuthUserAddRequest) -> Policy:
 def _delete_user(policy: Policy, request: auth_pb2.AuthUserDeleteRequest) -> Policy:
     if policy.enabled and request.name == ROOT:
         raise errors.INVALID_AUTH_MANAGEMENT.status()
-    _user(policy, request.name)
-    return _next(policy, users={name: user for name, user in policy.users.items() if name != request.name})
+    _existing_user(policy, request.name)  # raises if there is no such user
+    return _next_revision(
+        policy, users={name: user for name, user in policy.users.items() if name != request.name}
+    )
 
 
 def _change_password(policy: Policy, request: auth_pb2.AuthUserChangePasswordRequest) -> Policy:
-    user = _user(policy, request.name)
+    user = _existing_user(policy, request.name)
     if not user.password:  # As in etcd, a user who was added without a password can never sign in with one.
-        return _next(policy)
+        return _next_revision(policy)
     return _with_user(policy, request.name, user._replace(password=b64decode(request.hashedPassword)))
 
 
 def _grant_role(policy: Policy, request: auth_pb2.AuthUserGrantRoleRequest) -> Policy:
-    user = _user(policy, request.user)
+    user = _existing_user(policy, request.user)
     if request.role != ROOT and request.role not in policy.roles:
         raise errors.ROLE_NOT_FOUND.status()
     if request.role in user.roles:
@@ -92,7 +95,7 @@ def _grant_role(policy: Policy, request: auth_pb2.AuthUserGrantRoleRequest) -> P
 def _revoke_role(policy: Policy, request: auth_pb2.AuthUserRevokeRoleRequest) -> Policy:
     if policy.enabled and request.name == request.role == ROOT:
         raise errors.INVALID_AUTH_MANAGEMENT.status()
-    user = _user(policy, request.name)
+    user = _existing_user(policy, request.name)
     if request.role not in user.roles:
         raise errors.ROLE_NOT_GRANTED.status()
     return _with_user(policy, request.name, _without_role(user, request.role))
@@ -103,14 +106,14 @@ def _add_role(policy: Policy, request: auth_pb2.AuthRoleAddRequest) -> Policy:
         raise errors.ROLE_EMPTY.status()
     if request.name in policy.roles:
         raise errors.ROLE_EXISTS.status()
-    return _next(policy, roles={**policy.roles, request.name: ()})
+    return _next_revision(policy, roles={**policy.roles, request.name: ()})
 
 
 def _delete_role(policy: Policy, request: auth_pb2.AuthRoleDeleteRequest) -> Policy:
     if policy.enabled and request.role == ROOT:
         raise errors.INVALID_AUTH_MANAGEMENT.status()
-    _permissions(policy, request.role)
-    return _next(
+    _existing_permissions(policy, request.role)  # raises if there is no such role
+    return _next_revision(
         policy,
         roles={name: role for name, role in policy.roles.items() if name != request.role},
         users={name: _without_role(user, request.role) for name, user in policy.users.items()},
@@ -124,17 +127,22 @@ def _grant_permission(policy: Policy, request: auth_pb2.AuthRoleGrantPermissionR
     keys = interval(given.key, given.range_end)
     if not given.key or (keys is not None and keys.end is not None and keys.end <= keys.start):
         raise errors.INVALID_AUTH_MANAGEMENT.status()
-    others = [permission for permission in _permissions(policy, request.name) if permission[1:] != given[1:]]
-    permissions = tuple(sorted((*others, given), key=lambda permission: permission[1:]))
-    return _next(policy, roles={**policy.roles, request.name: permissions})
+    # `[1:]` is the key and the range end. The new permission replaces one for the same range.
+    kept = [
+        permission
+        for permission in _existing_permissions(policy, request.name)
+        if permission[1:] != given[1:]
+    ]
+    permissions = tuple(sorted((*kept, given), key=lambda permission: permission[1:]))
+    return _next_revision(policy, roles={**policy.roles, request.name: permissions})
 
 
 def _revoke_permission(policy: Policy, request: auth_pb2.AuthRoleRevokePermissionRequest) -> Policy:
-    before = _permissions(policy, request.role)
+    before = _existing_permissions(policy, request.role)
     left = tuple(permission for permission in before if permission[1:] != (request.key, request.range_end))
     if len(left) == len(before):
         raise errors.PERMISSION_NOT_GRANTED.status()
-    return _next(policy, roles={**policy.roles, request.role: left})
+    return _next_revision(policy, roles={**policy.roles, request.role: left})
 
 
 _CHANGES: Final[Mapping[str, tuple[type[Message], Callable[[Policy, Any], Policy]]]] = {
@@ -153,24 +161,24 @@ _CHANGES: Final[Mapping[str, tuple[type[Message], Callable[[Policy, Any], Policy
 CHANGING_METHODS: Final = frozenset(_CHANGES)
 
 
-def _user(policy: Policy, name: str) -> User:
+def _existing_user(policy: Policy, name: str) -> User:
     if name not in policy.users:
         raise errors.USER_NOT_FOUND.status()
     return policy.users[name]
 
 
-def _permissions(policy: Policy, role: str) -> tuple[Permission, ...]:
+def _existing_permissions(policy: Policy, role: str) -> tuple[Permission, ...]:
     if role not in policy.roles:
         raise errors.ROLE_NOT_FOUND.status()
     return policy.roles[role]
 
 
-def _next(policy: Policy, **changes: Any) -> Policy:
+def _next_revision(policy: Policy, **changes: Any) -> Policy:
     return replace(policy, revision=policy.revision + 1, **changes)
 
 
 def _with_user(policy: Policy, name: str, user: User) -> Policy:
-    return _next(policy, users={**policy.users, name: user})
+    return _next_revision(policy, users={**policy.users, name: user})
 
 
 def _without_role(user: User, role: str) -> User:

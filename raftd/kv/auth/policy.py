@@ -57,6 +57,9 @@ class User(NamedTuple):
 
 @dataclass(frozen=True)
 class Policy:
+    """One version of the users, roles and permissions. A method's `user` argument is a name, which may be
+    followed by fingerprints of the credentials (see `signed_in`)."""
+
     enabled: bool = False
     revision: int = 1
     """etcd's revision of its authentication store."""
@@ -140,6 +143,7 @@ class Policy:
     def permits(self, user: str, access: Access, key: bytes, range_end: bytes = b"") -> bool:
         """True if a user may read, or write, all keys of a range."""
         asked = range_of(key, range_end)
+        # An empty range is treated like its start key alone.
         if self.version >= POLICY_VERSION and asked.end is not None and asked.end <= key:
             asked = range_of(key, b"")
         return self.is_root(user) or covers(self.permitted_ranges(user, access), asked)

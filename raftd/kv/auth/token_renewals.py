@@ -26,6 +26,7 @@ SWEPT_ROWS: Final = 4
 random, so the sweeps cover the table evenly."""
 _PREFIX: Final = b"token/"
 _END: Final = b"token0"
+"""The first key after all keys with `_PREFIX`, because "0" follows "/" in ASCII."""
 
 
 def expiry_s(now_ms: int) -> int:

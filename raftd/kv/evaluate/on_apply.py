@@ -20,6 +20,7 @@ from raftd.shared.session.fast_codec import header_only
 WRITE_BATCH_KEYS: Final = 1024
 """Changes that are passed to the tables in one call; more would hold the GIL for too long."""
 SMALL_RANGE_KEYS: Final = 32
+"""A delete of a range with up to this many keys is buffered as deletes of single keys."""
 
 
 def apply_write(store: MvccStore, operation: Operation, limits: Limits) -> bytes:

@@ -82,6 +82,7 @@ def _evaluate(kind: int, key: bytes, request: bytes, keys: KeySpace) -> bytes:
         return b"".join(evaluate_txn(txn, keys))
     operation = txn.success[0]
     fields = evaluate_write(operation, keys)
+    # A put whose reply has only a header stores no reply: the revision is enough to rebuild it.
     return header_only(keys.revision) + fields if fields or operation.kind != PUT else b""
 
 
@@ -121,7 +122,7 @@ class _LeaderKeySpace(KeySpace):
         version = self._get(key)
         if version is None:
             return ()
-        self._copy(len(version.value))
+        self._charge_copied(len(version.value))
         return [(key, version)]
 
     def holds(self, compare: Compare) -> bool:
@@ -146,7 +147,7 @@ class _LeaderKeySpace(KeySpace):
         if key_rows is None:
             raise _Deferred
         reply = execute_short_range(request, self.revision, key_rows, self._key_value)
-        self._copy(sum([len(chunk) for chunk in reply]))
+        self._charge_copied(sum([len(chunk) for chunk in reply]))
         return reply
 
     def _key_value(self, key: bytes) -> bytes:
@@ -154,7 +155,7 @@ class _LeaderKeySpace(KeySpace):
         assert version is not None, "a range has a key that does not exist"
         return version.key_value(key)
 
-    def _copy(self, size_bytes: int) -> None:
+    def _charge_copied(self, size_bytes: int) -> None:
         self._copied_bytes += size_bytes
         if self._copied_bytes > COPIED_BYTES_MAX:
             raise _Deferred
@@ -162,9 +163,10 @@ class _LeaderKeySpace(KeySpace):
     def _get(self, key: bytes) -> Version | None:
         if not self._state.begin_lookups():
             raise _Deferred
-        own = [change for change in self.changes if change.key == key]
-        version = self._state.version_after(own[0]) if own else self._state.version(key)
+        own_changes = [change for change in self.changes if change.key == key]
+        version = self._state.version_after(own_changes[0]) if own_changes else self._state.version(key)
         self._read_bytes += len(version.value)
         if self._read_bytes > READ_BYTES_MAX:
             raise _Deferred
+        # Version 0 stands for a key that does not exist.
         return version if version.version else None

@@ -4,7 +4,7 @@ protobuf takes 20 µs to parse a Kubernetes update, which is as long as all the 
 update. This parser accepts only requests in canonical encoding: fields in order, and no negative numbers.
 Anything else is left to protobuf. The validation rules for both are in `raftd.kv.requests.validation`.
 
-Tests compare this parser with protobuf.
+Tests compare this parser with protobuf. The literal numbers below are the field numbers in etcd's rpc.proto.
 """
 
 from typing import Final
@@ -121,7 +121,7 @@ def parse_single_key_write(kind: int, request: bytes) -> Txn | None:
             write = Txn([], [_operation(PUT if kind == _KIND_PUT else DELETE, fields)], [])
         else:
             return None
-        fields.leave(0)
+        fields.leave(0)  # raises unless the whole request has been read
     except _Unusual, IndexError:
         return None
     return write

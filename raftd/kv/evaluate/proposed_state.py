@@ -45,7 +45,8 @@ def _unmetered(rows_max: int, work: Callable[[], None]) -> int | None:
 
 
 class ProposedState:
-    """Changes must be added in revision order. Raft's limit on unapplied entries bounds them."""
+    """The changes in flight, laid over the applied state. Changes must be added in revision order. Raft's
+    limit on unapplied entries bounds their number."""
 
     def __init__(self, applied_view: Callable[[], View | None], attempt: Attempt = _unmetered) -> None:
         """`applied_view` returns the applied state, or None if it cannot be read now."""
@@ -102,7 +103,7 @@ class ProposedState:
         """Return the live version of a key."""
         assert self._view is not None
         if self._unindexed:
-            self._index(self._view)
+            self._index_new_changes(self._view)
         version = self._versions.get(key)
         if version is not None:
             return version
@@ -122,20 +123,24 @@ class ProposedState:
     def version_after(self, change: Change) -> Version:
         """Return the version that a change would create if it were added now."""
         assert self._view is not None
-        self._index(self._view)
-        return self._after(change, self._view)
+        self._index_new_changes(self._view)
+        return self._version_created_by(change, self._view)
 
     def short_range(self, key: bytes, range_end: bytes, changes: list[Change]) -> dict[bytes, KeyRow] | None:
         """Return the keys that a range would have after `changes`, with their metadata; None if the range has
         too many keys."""
         assert self._view is not None
         view, keys = self._view, range_of(key, range_end)
-        self._index(view)
+        self._index_new_changes(view)
         key_rows = self._scan(lambda: view.few_rows(key, range_end, SHORT_RANGE_KEYS_MAX))
         if key_rows is None:
             return None
         newer = [(found, version) for found, version in self._versions.items() if keys.holds(found)]
-        newer += [(change.key, self._after(change, view)) for change in changes if keys.holds(change.key)]
+        newer += [
+            (change.key, self._version_created_by(change, view))
+            for change in changes
+            if keys.holds(change.key)
+        ]
         for found, latest in newer:
             if latest.version:
                 key_rows[found] = latest.create_revision, latest.mod_revision, 0, latest.version, latest.lease
@@ -163,17 +168,18 @@ class ProposedState:
         self._read_bytes += SCANNED_ROW_BYTES * ((SCAN_ROWS_MAX if rows is None else rows) + in_flight_rows)
         return None if rows is None else results[0]
 
-    def _index(self, view: View) -> None:
+    def _index_new_changes(self, view: View) -> None:
+        """Move the changes from `_unindexed` to `_indexed`, and record the versions that they create."""
         done = 0
         try:
             for change in self._unindexed:
-                self._versions[change.key] = self._after(change, view)
+                self._versions[change.key] = self._version_created_by(change, view)
                 self._indexed.append(change)
                 done += 1
         finally:
             del self._unindexed[:done]
 
-    def _after(self, change: Change, view: View) -> Version:
+    def _version_created_by(self, change: Change, view: View) -> Version:
         """Return the version that a change creates."""
         if change.value is None:
             return Version(mod_revision=change.revision)

@@ -40,9 +40,9 @@ class ReadBudget:
         self._limits = limits
         self._row_bytes = limits.applied_row_bytes
         self._left_bytes = limits.max_read_bytes
-        self._put: dict[bytes, int] = {}
+        self._put_sizes: dict[bytes, int] = {}
         """The size of key and value for each key that the transaction has put."""
-        self._put_in_order: list[bytes] = []
+        self._sorted_put_keys: list[bytes] = []
         self._put_bytes = 0
         self._deleted_keys = 0
         self._has_deleted_range = False
@@ -61,9 +61,9 @@ class ReadBudget:
     def put(self, request: Operation) -> None:
         if request.prev_kv or request.ignore_value or request.ignore_lease:
             self._charge_scan(request.key, b"")
-        if request.key not in self._put:
-            insort(self._put_in_order, request.key)
-        self._put[request.key] = len(request.key) + len(request.value)
+        if request.key not in self._put_sizes:
+            insort(self._sorted_put_keys, request.key)
+        self._put_sizes[request.key] = len(request.key) + len(request.value)
         self._put_bytes += len(request.key) + len(request.value)
 
     def delete_range(self, request: Operation) -> None:
@@ -96,9 +96,11 @@ class ReadBudget:
         values: float = _ALL_VALUES,
         row_bytes: int | None = None,
     ) -> None:
+        """Charge for the rows of a range, and for the values of up to `values` of its keys."""
         row_bytes = row_bytes or self._row_bytes
         self._spend(row_bytes)  # a lookup costs something even if it finds nothing
         keys, view = interval(key, range_end), self._view
+        # If neither values, nor an old revision, nor long keys are involved, counting the rows is enough.
         if keys is not None and not (values or revision or view.has_links):
             self._spend(row_bytes * (key_encoding.count(view.reader, *keys, has_links=False) or 0))
             return
@@ -111,9 +113,9 @@ class ReadBudget:
     def _charge_puts(self, keys: KeyRange | None, key: bytes, values: float) -> None:
         """Charge for the transaction's own puts that fall within a range."""
         if keys is None:
-            self._spend(self._put.get(key, 0) if values else 0)
+            self._spend(self._put_sizes.get(key, 0) if values else 0)
             return
-        order = self._put_in_order
+        order = self._sorted_put_keys
         end = len(order) if keys.end is None else bisect_left(order, keys.end)
         put_count = max(0, end - bisect_left(order, keys.start))
         self._spend(put_count * self._row_bytes + (self._put_bytes if put_count and values else 0))

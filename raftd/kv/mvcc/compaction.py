@@ -47,8 +47,12 @@ _BATCH_ROWS: Final = 32
 
 def begin_compaction(state: State, revision: int) -> None:
     """Begin to compact at `revision`, which is above the compacted one and not in the future."""
-    at_old = (max(state.compacted_revision, 0), 0)
-    state.compaction_main, state.compaction_sub = min(at_old, (state.compaction_main, state.compaction_sub))
+    previous_compaction = (max(state.compacted_revision, 0), 0)
+    # Start at the previous compacted revision, whose versions were kept, or earlier if the previous
+    # compaction is unfinished.
+    state.compaction_main, state.compaction_sub = min(
+        previous_compaction, (state.compaction_main, state.compaction_sub)
+    )
     state.compacted_revision = revision
 
 
@@ -163,7 +167,8 @@ def _removable(reader: Reader, revision_keys: list[bytes], below: bytes) -> dict
 
 
 def _drop(transaction: Transaction, reader: Reader, versions: Mapping[bytes, Any]) -> None:
-    """Remove existing versions and their anchors. `reader` is used to find the encoded keys."""
+    """Remove existing versions and their *anchors*, the rows in table `history` that index some versions by
+    key. `reader` is used to find the encoded keys."""
     if not versions:
         return
     transaction.delete_all(REVISIONS, list(versions), list(versions.values()))

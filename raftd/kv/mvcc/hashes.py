@@ -57,7 +57,8 @@ def hash_kv(reader: Reader, revision: int) -> KeyValueHash:
 
 
 class HistoryHash:
-    """Computes HashKV incrementally. Each step may use a new transaction, so that none is held for long."""
+    """Computes HashKV incrementally. Each step may use a new transaction, so that none is held for long. A
+    first pass collects the superseded versions, which are left out, and a second pass hashes the rest."""
 
     def __init__(self, revision: int) -> None:
         self._revision = revision
@@ -66,9 +67,9 @@ class HistoryHash:
         self._checksum = _Checksum()
         self._superseded_keys = RevisionSet()
         """Revision keys, up to the compacted revision, of versions that were superseded. Complete once
-        `_next_change` is None."""
-        self._next_change: bytes | None = None
-        self._end_of_changes = b""
+        `_next_to_collect` is None."""
+        self._next_to_collect: bytes | None = None
+        self._end_of_collection = b""
         self._next_to_hash = b""
 
     def step(self, reader: Reader) -> KeyValueHash | None:
@@ -80,8 +81,8 @@ class HistoryHash:
             self._begin(reader, state)
         elif state.compacted_revision != self._state.compacted_revision:
             raise COMPACTED.status()
-        if self._next_change is not None:
-            self._follow_changes(reader, self._next_change)
+        if self._next_to_collect is not None:
+            self._collect_superseded(reader, self._next_to_collect)
             return None
         if self._revision > 0 and not self._add_versions(reader):
             return None
@@ -101,18 +102,18 @@ class HistoryHash:
         if self._revision > 0 and state.compacted_revision > 0:
             anything_live = next(View(reader, state).revision_keys(b"\x00", b"\x00", self._revision), None)
             live_at = state.compacted_revision if anything_live is None else self._revision
-            self._next_change = _first_change(state)
-            self._end_of_changes = revision_key_of(live_at + 1, 0)
+            self._next_to_collect = _first_change(state)
+            self._end_of_collection = revision_key_of(live_at + 1, 0)
 
-    def _follow_changes(self, reader: Reader, start: bytes) -> None:
+    def _collect_superseded(self, reader: Reader, start: bytes) -> None:
         assert self._state is not None
         compacted_end = revision_key_of(self._state.compacted_revision + 1, 0)
-        self._next_change = None
-        for revision_keys, rows in _some_columns(reader, start, self._end_of_changes):
+        self._next_to_collect = None
+        for revision_keys, rows in _some_columns(reader, start, self._end_of_collection):
             self._superseded_keys.update(
                 revision_key for revision_key in map(previous_of, rows) if revision_key < compacted_end
             )
-            self._next_change = revision_keys[-1] + b"\0"
+            self._next_to_collect = revision_keys[-1] + b"\0"
 
     def _add_versions(self, reader: Reader) -> bool:
         """Hash the next rows. Return True if there were none left."""
@@ -166,6 +167,8 @@ def hash_tables(reader: Reader, tables: tuple[str, ...]) -> int:
 
 
 class _Checksum:
+    """A CRC-32C that buffers its input, so that small pieces share one call of the CRC function."""
+
     def __init__(self) -> None:
         self._crc = 0
         self._pending = bytearray()
@@ -173,7 +176,7 @@ class _Checksum:
     def add(self, data: bytes) -> None:
         self._pending += data
         if len(self._pending) >= _CHUNK_BYTES:
-            self.value()
+            self.value()  # folds the pending bytes into the CRC
 
     def value(self) -> int:
         self._crc = google_crc32c.extend(self._crc, bytes(self._pending))

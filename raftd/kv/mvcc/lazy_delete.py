@@ -55,7 +55,7 @@ def delete_live(
 def run_deletion_step(transaction: Transaction, state: State, rows_max: int) -> None:
     """Remove about `rows_max` rows of the oldest unfinished deletion, and unstage the puts in that part of
     its range."""
-    oldest, *others = state.deletions
+    oldest, *newer = state.deletions
     deletion = tombstone_of(oldest)
     start, end, staging_prefix = deletion.start, deletion.end, deletion.staging_prefix
     encoded_keys, key_rows = next_rows(deletion.pending_columns(transaction, start, end), rows_max)
@@ -74,8 +74,8 @@ def run_deletion_step(transaction: Transaction, state: State, rows_max: int) -> 
         transaction.insert_all(REVISIONS, delete_live(transaction, encoded_keys, key_rows, keys, changes))
     count = bisect_left(staged_keys, staging_prefix + end)
     _unstage(transaction, deletion, staged_keys[:count], values[:count])
-    left = [deletion.rest(end, len(encoded_keys)).row()] if is_range(end, deletion.end) else []
-    state.deletions = (*left, *others)
+    unfinished = [deletion.rest(end, len(encoded_keys)).row()] if is_range(end, deletion.end) else []
+    state.deletions = (*unfinished, *newer)
 
 
 def _unstage(

@@ -1,8 +1,8 @@
 """Pruning: removes the links of the key trie that no longer lead to any version
 (`raftd.kv.schema.key_encoding`).
 
-A key with versions has a row in `keys` if it is live, and otherwise its tombstone's anchor in `history`. So a
-link is unused once its child node is empty in both tables, which happens when a compaction removes a
+A key with versions has a row in `keys` if it is live, and otherwise a row in `history` for its tombstone. So
+a link is unused once its child node is empty in both tables, which happens when a compaction removes a
 tombstone.
 
 Links count against a transaction's read budget, so all members must remove them at the same entry. Earlier

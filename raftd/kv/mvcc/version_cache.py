@@ -15,7 +15,11 @@ OVERHEAD_BYTES: Final = 200
 
 class VersionCache:
     """Maps rows of `keys` to versions encoded for a reply. Thread-safe: each change is one atomic dictionary
-    call, and an entry that is lost in a race is simply read again."""
+    call, and an entry that is lost in a race is simply read again.
+
+    New entries go into the young generation. When that is full, it replaces the old generation. An entry that
+    is found in the old generation is copied to the young one, so entries in use survive.
+    """
 
     def __init__(self, kept_bytes: int = GENERATION_BYTES) -> None:
         self._young: dict[KeyRow, bytes] = {}
@@ -29,16 +33,16 @@ class VersionCache:
         if all(found):
             return cast(list[bytes], found)
         missing = [number for number, version in enumerate(found) if version is None]
-        others = [key_rows[number] for number in missing]
-        versions = list(map(self._old.get, others))
+        missing_rows = [key_rows[number] for number in missing]
+        versions = list(map(self._old.get, missing_rows))
         if not all(versions):
-            unknown = iter(
-                read([live for live, version in zip(others, versions, strict=True) if version is None])
+            from_tables = iter(
+                read([live for live, version in zip(missing_rows, versions, strict=True) if version is None])
             )
-            versions = [version or next(unknown) for version in versions]
+            versions = [version or next(from_tables) for version in versions]
         for number, version in zip(missing, versions, strict=True):
             found[number] = version
-        self._keep(others, cast(list[bytes], versions))
+        self._keep(missing_rows, cast(list[bytes], versions))
         return cast(list[bytes], found)
 
     def _keep(self, key_rows: list[KeyRow], versions: list[bytes]) -> None:

@@ -30,6 +30,8 @@ PAGE_BYTES: Final = 32 << 20
 VERSIONS_AT_ONCE: Final = 16
 """With the largest values, these take 24 MiB."""
 DEPTH_MAX: Final = 64
+_SECOND_PASS_POSITION_BYTES: Final = 1 + 16 + 8
+"""The tag, a revision key and a revision."""
 
 
 def measure(view: View, request: SizesRequest, key: bytes, range_end: bytes) -> SizesResponse:
@@ -40,7 +42,7 @@ def measure(view: View, request: SizesRequest, key: bytes, range_end: bytes) -> 
         if not request.live_only:
             following = following or b"r" + bytes(16) + view.revision.to_bytes(8, "big")
             progress /= 2
-    elif start[:1] == b"r" and len(start) == 25:
+    elif start[:1] == b"r" and len(start) == _SECOND_PASS_POSITION_BYTES:
         following, progress = _stored_page(view, folders, start[1:17], start[17:])
         progress = (1 + progress) / 2
     else:
@@ -62,6 +64,7 @@ class _Folders:
         self._levels = range(min(request.depth or 1, DEPTH_MAX))
 
     def of(self, key: bytes) -> list[int]:
+        """Return the three counters of the key's folder, for the caller to add to."""
         end = len(self.prefix)
         for _ in self._levels:
             # Skip a leading separator. Otherwise it would be a folder's whole name, and /a and /b would be in
@@ -79,6 +82,7 @@ class _Folders:
 def _live_page(
     view: View, folders: _Folders, key: bytes, range_end: bytes, start: bytes
 ) -> tuple[bytes, float]:
+    """Run one page of the first pass. Return the page's `next`, and the share of the pass that is done."""
     size_bytes = 0
     for rows, (version_key, version_bytes) in enumerate(_live_sizes(view, start, range_end)):
         if rows >= PAGE_ROWS or size_bytes >= PAGE_BYTES:
@@ -106,6 +110,7 @@ def _count(view: View, key: bytes, range_end: bytes) -> int:
 
 
 def _stored_page(view: View, folders: _Folders, start: bytes, last: bytes) -> tuple[bytes, float]:
+    """Like `_live_page`, for the second pass."""
     last_revision = min(int.from_bytes(last, "big"), view.revision)
     prefix, size_bytes = folders.prefix, 0
     versions = view.reader.scan(REVISIONS, start, revision_key_of(last_revision + 1, 0))

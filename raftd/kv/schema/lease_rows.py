@@ -3,9 +3,9 @@
     leases      id (8 bytes)                 -> (ttl in seconds, grant), and `renewed_ms` if the lease has one
     lease_keys  id (8 bytes) + encoded key   -> (): a live key that is attached to the lease
 
-A lease id is any int64 but 0, and may be reused after the lease is revoked. `grant`, the position of the
-LEASE_GRANT in the log, is unique. `raftd.kv.mvcc.store` attaches and detaches keys;
-`raftd.kv.requests.lessor` grants and revokes leases.
+A lease id is any int64 but 0, and may be reused after the lease is revoked. `grant` is a number that tells
+such leases apart: the position of the LEASE_GRANT command in the log. `raftd.kv.mvcc.store` attaches and
+detaches keys; `raftd.kv.requests.lessor` grants and revokes leases.
 
 Invariant: `lease_keys` has a row for exactly those rows of `keys` that name a lease, and each such lease has
 a row in `leases`.
@@ -83,6 +83,8 @@ def ids_by_grant(reader: Reader) -> Iterator[int]:
 
 
 def _grants_with_ids(reader: Reader) -> Iterator[int]:
+    """Yield one integer for each lease, with the grant's number above the 64 bits of the id. These integers
+    sort by grant."""
     for keys, rows in reader.scan_columns(LEASES, b"", None):
         yield from [row[1] * _ID_LIMIT + int.from_bytes(key) for key, row in zip(keys, rows, strict=True)]
 

@@ -41,6 +41,8 @@ _KNOWN_FORMATS: Final = range(_FORMAT, _FORMAT_WITH_PRUNING + 1)
 
 @dataclass(slots=True)
 class State:
+    """The row's fields. They are stored in this order, so add new ones at the end."""
+
     revision: int = 1
     """The current revision. An empty store is at 1; the first write creates 2."""
     compacted_revision: int = -1
@@ -104,6 +106,7 @@ class State:
     def row(self) -> tuple[Any, ...]:
         """Return the row in the lowest format that can hold it. The row is part of the tables' hash, which
         must be equal on all replicas, so this choice must not differ from the previous release's."""
+        # Each slice below drops the trailing fields that its format does not have yet.
         fields = self.fields()
         if self.prunes_links:
             return (_FORMAT_WITH_PRUNING, *fields)

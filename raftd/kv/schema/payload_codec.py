@@ -59,6 +59,7 @@ def encode_payload(
 
 
 def compacts(payload: bytes) -> bool:
+    """True if a payload has a COMPACT command. This looks only at its first bytes."""
     return payload.startswith(_COMPACTING)
 
 
@@ -73,6 +74,7 @@ def decode_payload(payload: bytes) -> Payload:
     if version not in DECODERS:
         raise NewerFormat(f"log entry of format {version}, this program knows {PAYLOAD_FORMAT}")
     try:
+        # The first two elements are the format and the flag `compacts`, which `Payload` does not keep.
         decoded = Payload(*DECODERS[version].decode(payload)[2:])
     except msgspec.DecodeError:
         raise NewerFormat("a log entry of unknown shape") from None

@@ -24,6 +24,7 @@ class Change:
 
 
 def one_by_one(results: GroupResults) -> Sequence[ResultFields]:
+    """Return one result for each command, expanding the compact form `Written`."""
     return results.results() if isinstance(results, Written) else results
 
 
@@ -71,7 +72,7 @@ def results_of(write_set: WriteSet, first_revision: int) -> GroupResults:
         return Written(write_set.session, write_set.sequences, first_revision)
     counts = map(bool, write_set.counts) if write_set.counts else repeat(True, len(write_set.sequences))
     revisions = accumulate(counts, initial=first_revision - 1)
-    next(revisions)
+    next(revisions)  # skip the initial value
     session, ok, definite = write_set.session, int(OK), int(Outcome.DEFINITE)
     return [
         (session, sequence, ok, "", reply or header_only(revision), definite)

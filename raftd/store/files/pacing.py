@@ -41,6 +41,8 @@ class Pacing:
         deletion."""
         if size_bytes < self._step_bytes and rows < STEP_ROWS:
             return False
+        # Flush now if waiting would save little: large rows share no pages, and a slow trickle of rows shares
+        # few.
         are_large = size_bytes >= max(self._step_bytes, float((rows - deleted_rows) * SHARED_PAGE_BYTES))
         are_few = age_s >= SHARING_S and rows < 2 * STEP_ROWS
         return are_large or are_few or size_bytes >= self.limit_bytes

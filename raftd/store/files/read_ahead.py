@@ -22,6 +22,7 @@ class ReadAhead:
         self._lock = threading.Lock()
         self._disabled_count = 0
         self._maps: list[tuple[int, int]] = []
+        """The start and end address of each memory map of the file."""
         with suppress(OSError):
             name = bytes(path.resolve())
             for line in Path("/proc/self/maps").read_bytes().splitlines():
@@ -33,13 +34,13 @@ class ReadAhead:
     def disabled(self) -> Iterator[None]:
         """Within this context, all threads read only the pages that they need. Several such contexts may
         overlap."""
-        self._count(1)
+        self._change_disabled_count(1)
         try:
             yield
         finally:
-            self._count(-1)
+            self._change_disabled_count(-1)
 
-    def _count(self, change: int) -> None:
+    def _change_disabled_count(self, change: int) -> None:
         with self._lock:
             self._disabled_count += change
             for start, end in self._maps:

@@ -68,8 +68,10 @@ def trim_entries(changes: Changes, position: LogPosition, last: int) -> None:
     """Delete the oldest entries, up to `last`; updates `position`, which the caller stores."""
     first = position.base_index + 1
     assert first <= last <= position.last_index, (position, last)
-    before = position.base_crc if last == first else stored_crc(last - 1, changes.get(LOG, log_key(last - 1)))
-    newest, crc = decode_entry(last, before, changes.get(LOG, log_key(last)))
+    previous_crc = (
+        position.base_crc if last == first else stored_crc(last - 1, changes.get(LOG, log_key(last - 1)))
+    )
+    newest, crc = decode_entry(last, previous_crc, changes.get(LOG, log_key(last)))
     for index in range(first, last + 1):
         if not changes.delete(LOG, log_key(index)):
             raise CorruptRecord(LOG, index, "it is missing")

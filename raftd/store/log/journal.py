@@ -47,12 +47,12 @@ class Journal:
     def begin(self, generation: int) -> None:
         """Start a generation at offset 0. The database must contain all earlier generations."""
         self._generation = generation
-        self._number = 0
+        self._next_record_number = 0
         self.used_bytes = 0
 
     def append(self, body: bytes) -> None:
         """Append a record; return when it is on disk. Raises OSError."""
-        head = _HEAD.pack(self._generation, self._number, len(body))
+        head = _HEAD.pack(self._generation, self._next_record_number, len(body))
         crc = _CRC.pack(google_crc32c.extend(google_crc32c.value(head), body))
         size = _BODY_AT + len(body)
         record = b"".join((head, crc, body, bytes(-size % BLOCK_BYTES)))
@@ -60,7 +60,7 @@ class Journal:
             raise OSError(errno.ENOSPC, "short write of a record", str(self._path))
         sync_data(self._descriptor)
         self.used_bytes += len(record)
-        self._number += 1
+        self._next_record_number += 1
 
     def sync(self) -> None:
         """Sync what an earlier process has written. Raises OSError."""
@@ -95,7 +95,7 @@ class Journal:
     def read_appended(self) -> list[bytes]:
         """Return the bodies that were appended in the current generation. Raises `CorruptRecord`."""
         bodies = self.read(self._generation)
-        if len(bodies) != self._number:
+        if len(bodies) != self._next_record_number:
             raise CorruptRecord(JOURNAL_FILE, len(bodies), "it is damaged")
         return bodies
 

@@ -117,6 +117,8 @@ def encode_membership(cluster: ClusterIdentity) -> bytes:
     optional: list[Any] = [cluster.payload_format, expected]
     if (declared := cluster.declaration) is not None:
         optional.append([declared.generation, declared.members])
+    # Use the oldest encoding that can hold this membership: omit empty trailing fields, and keep format 1
+    # unless a field of format 2 is set.
     while optional and not optional[-1]:
         optional.pop()
     if cluster.removed or optional or any(member.role or member.directory_id for member in cluster.members):

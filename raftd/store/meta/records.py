@@ -24,6 +24,7 @@ LOG_START_CRC = 0
 """The predecessor CRC used for the entry at index 1."""
 
 _CHAINED = struct.Struct(">IBBQQ")
+"""What an entry's CRC covers besides the payload: the predecessor's CRC, format, kind, index and term."""
 _INDEX = struct.Struct(">Q")
 _KINDS = {kind.value: kind for kind in EntryKind}
 

@@ -1,4 +1,7 @@
-"""A stable view of the applied state, on which a worker thread reads while further entries are applied."""
+"""A stable view of the applied state, on which a worker thread reads while further entries are applied.
+
+Each table is read through an *overlay*: its unflushed rows, sorted, which take precedence over those in LMDB.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,26 +22,28 @@ class AppliedView(FlushedTables):
     """A snapshot of the tables that includes all applied entries, flushed or not. One thread at a time may
     read it, and it must be closed. All methods may raise CorruptRecord."""
 
-    __slots__ = ("_frozen", "_overlays", "_taken")
+    __slots__ = ("_frozen", "_overlays", "_taken_overlays")
 
     def __init__(self, environment: Environment, memtables: Mapping[str, Memtable]) -> None:
         """All changes in the memtables must have been frozen."""
         super().__init__(environment)
         self._frozen = {table: memtable.frozen_rows[:] for table, memtable in memtables.items()}
         self._overlays = {table: memtable.overlays for table, memtable in memtables.items()}
-        self._taken: dict[str, Overlay] = {}
+        self._taken_overlays: dict[str, Overlay] = {}
 
     def close(self) -> None:
-        while self._taken:
-            table, overlay = self._taken.popitem()
+        while self._taken_overlays:
+            table, overlay = self._taken_overlays.popitem()
             self._overlays[table].release(overlay)
         super().close()
 
     def _overlay(self, table: str) -> Overlay:
-        if table not in self._taken:
+        if table not in self._taken_overlays:
             missing = partial(self._missing_in_lmdb, table)
-            self._taken[table] = self._overlays[table].take(self._frozen[table], self.lmdb.id(), missing)
-        return self._taken[table]
+            self._taken_overlays[table] = self._overlays[table].take(
+                self._frozen[table], self.lmdb.id(), missing
+            )
+        return self._taken_overlays[table]
 
     def get(self, table: str, key: bytes) -> Any:
         rows = self._overlay(table).rows
@@ -46,8 +51,8 @@ class AppliedView(FlushedTables):
 
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         rows = self._overlay(table).rows
-        others = list(filterfalse(rows.__contains__, keys))
-        flushed = dict(zip(others, super().get_all(table, others), strict=True))
+        flushed_keys = list(filterfalse(rows.__contains__, keys))
+        flushed = dict(zip(flushed_keys, super().get_all(table, flushed_keys), strict=True))
         return list(map(rows.get, keys, map(flushed.get, keys), strict=True))
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:

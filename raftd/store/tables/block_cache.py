@@ -1,6 +1,8 @@
 """A cache of the verified, decoded blocks of a counted table, valid until the next flush.
 
-With it, reading and counting a page of 100 keys takes a few binary searches and no per-row work.
+A *counted* table is divided into *blocks* of consecutive rows, whose sizes are stored
+(`raftd.store.tables.row_counts`). With the cache, reading and counting a page of 100 keys takes a few binary
+searches and no per-row work.
 """
 
 from bisect import bisect_left, bisect_right

@@ -30,6 +30,7 @@ def value_of(table: str, key: bytes, change: bytes) -> Any:
 
 
 def _growth_of(change: bytes) -> int:
+    """Return -1 for DELETED, 0 for REPLACED and 1 for CREATED."""
     return change[0] - REPLACED[0]
 
 
@@ -54,14 +55,14 @@ class BufferedRows:
         return rows
 
     def get(self, key: bytes) -> bytes | None:
-        return self._buckets[self._number_of(key)].get(key)
+        return self._buckets[self._bucket_number_of(key)].get(key)
 
     def last_key(self) -> bytes:
         return max(self._buckets[-1], default=b"")
 
     def set(self, key: bytes, change: bytes | None) -> None:
         """Replace a key's change; None removes it."""
-        number = self._number_of(key)
+        number = self._bucket_number_of(key)
         bucket = self._buckets[number] = self._buckets[number].copy()
         if key in bucket:
             self.count -= 1
@@ -77,7 +78,7 @@ class BufferedRows:
 
     def between(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys with start ≤ key < end in order, with their changes."""
-        for number in range(self._number_of(start), len(self._buckets)):
+        for number in range(self._bucket_number_of(start), len(self._buckets)):
             bucket = self._buckets[number]
             for key in sorted(bucket):
                 if end is not None and key >= end:
@@ -89,8 +90,8 @@ class BufferedRows:
         """Return by how many rows the changes make a range larger than it is in the table's own pages."""
         if end is not None and end <= start:
             return 0
-        first = self._number_of(start)
-        last = len(self._buckets) if end is None else self._number_of(end)
+        first = self._bucket_number_of(start)
+        last = len(self._buckets) if end is None else self._bucket_number_of(end)
         growth = sum(self._growths[first:last]) - self._growth_before(first, start)
         return growth if end is None else growth + self._growth_before(last, end)
 
@@ -113,7 +114,7 @@ class BufferedRows:
             yield from _changed(table, (keys, values), changes, reverse, charge)
         yield from _changed(table, ((), ()), self.between(start, end), reverse, charge)
 
-    def _number_of(self, key: bytes) -> int:
+    def _bucket_number_of(self, key: bytes) -> int:
         return bisect_right(self._starts, key) - 1
 
     def _growth_before(self, number: int, end: bytes) -> int:

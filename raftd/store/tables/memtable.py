@@ -30,7 +30,7 @@ class Memtable:
 
     __slots__ = (
         "_not_in_known",
-        "_uncached",
+        "_uncached_frozen_count",
         "changed",
         "crcs",
         "frozen",
@@ -52,7 +52,7 @@ class Memtable:
         """The rows of `frozen`, for other threads. They cannot use `frozen` itself, because `mark_flushed`
         empties its objects."""
         self.overlays = Overlays()
-        self._uncached = 0
+        self._uncached_frozen_count = 0
         """How many of the oldest `frozen` memtables have changed rows that may be missing from `known`."""
         self._not_in_known = [self.inserted]
         """The dictionaries of unflushed rows that `known` may lack, newest first."""
@@ -123,6 +123,7 @@ class Memtable:
         """Delete existing rows, whether or not they are in `inserted`."""
         if self.index is not None:
             self.index.deletions += rows
+        # A row that was inserted since the last freeze has not reached LMDB, so it needs no deletion there.
         for key in self.inserted.keys() & rows.keys():
             if key not in self.known:
                 del self.inserted[key], rows[key]
@@ -148,8 +149,8 @@ class Memtable:
         self.frozen_rows.append((self.inserted, self.changed))
         self.inserted, self.changed, self.crcs = {}, {}, {}
         if forget:
-            self.known, self._uncached = {}, len(self.frozen)
-        self._list_not_in_known()
+            self.known, self._uncached_frozen_count = {}, len(self.frozen)
+        self._rebuild_not_in_known()
         return frozen
 
     def mark_flushed(self, frozen: ImmutableMemtable) -> None:
@@ -157,8 +158,8 @@ class Memtable:
         assert self.frozen[0] is frozen
         del self.frozen[0], self.frozen_rows[0]
         self.overlays, self.index = Overlays(), None
-        self._uncached = max(0, self._uncached - 1)
-        self._list_not_in_known()
+        self._uncached_frozen_count = max(0, self._uncached_frozen_count - 1)
+        self._rebuild_not_in_known()
         unflushed = [*[later.changed for later in self.frozen], self.changed]
         for key in frozen.large:
             if not any(key in rows for rows in unflushed):
@@ -168,14 +169,14 @@ class Memtable:
     def trim(self) -> None:
         """If the cache is too large, evict the rows that can be read again."""
         if max(len(self.known), len(self.crcs)) > MAX_CACHED_RECORDS + len(self.changed):
-            self.known, self._uncached = self.changed.copy(), len(self.frozen)
+            self.known, self._uncached_frozen_count = self.changed.copy(), len(self.frozen)
             self.crcs = {key: crc for key, crc in self.crcs.items() if key in self.changed}
-            self._list_not_in_known()
+            self._rebuild_not_in_known()
 
-    def _list_not_in_known(self) -> None:
+    def _rebuild_not_in_known(self) -> None:
         frozen_rows: list[dict[bytes, Any]] = []
         for number, frozen in enumerate(self.frozen):
             frozen_rows.append(frozen.inserted)
-            if number < self._uncached:
+            if number < self._uncached_frozen_count:
                 frozen_rows.append(frozen.changed)
         self._not_in_known = [self.inserted, *filter(None, reversed(frozen_rows))]

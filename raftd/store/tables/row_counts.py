@@ -61,6 +61,7 @@ class Blocks:
         if not keys:
             return
         first, last = (bisect_right(self._starts, key) for key in (keys[0], keys[-1]))
+        # The keys span several blocks, so halve them until each part lies in one block.
         if first != last:
             middle = len(keys) // 2
             self.add(keys[:middle], change)

@@ -17,9 +17,9 @@ _HALF_OPEN: Final = (True, False)
 
 
 class UnflushedIndex:
-    """The memtable only appends to `pending`. Before a range is read, the pending keys are passed to
-    `update`, which looks them up. After a bulk load that would take long, so a large backlog is only sorted
-    (`sort_pending`), and a reader takes just the keys in its range.
+    """One table's created and deleted keys. The memtable only appends to `pending`. Before a range is read,
+    the pending keys are passed to `update`, which looks them up. After a bulk load that would take long, so a
+    large backlog is only sorted (`sort_pending`), and a reader takes just the keys in its range.
 
     Invariant, for each key that is not in `pending`, `deletions` or `_runs`: the key is in `_created` if its
     row exists now but not in LMDB, and in `_deleted` if its row exists only in LMDB. `_is_flushed` has the
@@ -101,6 +101,7 @@ class UnflushedIndex:
                 (self._deleted if is_flushed else self._created).remove(key)
         missing = set(missing_in_lmdb(list(unlisted)))
         for key, exists in unlisted.items():
+            # The row differs from LMDB if it exists only in memory, or only in LMDB.
             if exists == (key in missing):
                 self._is_flushed[key] = not exists
                 (self._created if exists else self._deleted).add(key)
