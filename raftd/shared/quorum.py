@@ -135,7 +135,7 @@ def how_to_get_a_leader(reports: Reports, quorum: Quorum, running: Set[str] = fr
     silent = [reports.name_of(voter) for voter in quorum.voters if voter not in reports.nodes]
     empty = [name for name in silent if reports.absent().get(name) == 0]
     down = [name for name in silent if name not in empty and name not in running]
-    survivor = f'see "no quorum" in the runbook, where the survivor is {_newest(reports)}'
+    survivor = f'see "no quorum" in the runbook, where the survivor is {_node_with_newest_log(reports)}'
     if len(quorum.voters) - len(empty) < quorum.needed:
         return f"put back the old disks of {', '.join(empty)}, or {survivor}"
     if len(quorum.voters) - len(empty) - len(down) < quorum.needed:
@@ -151,13 +151,15 @@ def _takes_part(reports: Reports, member_id: int) -> bool:
         return False
     if leader is not None and leader.HasField("node") and leader.table.member_id != member_id:
         return leader.node.entries_behind.get(member_id, LAGGING_ENTRIES) < LAGGING_ENTRIES
+    # Without the leader's word on this member, count it if some node follows it, or if it has a leader
+    # itself.
     followed = {report.table.leader for report in reports.nodes.values()}
     return member_id in followed or (
         member_id in reports.nodes and bool(reports.nodes[member_id].table.leader)
     )
 
 
-def _newest(reports: Reports) -> str:
+def _node_with_newest_log(reports: Reports) -> str:
     """Name the node with the most up-to-date log, by Raft's rule (§5.4.1). The applied index would be
     misleading, because a restart resets it to the last flush."""
     logs = {

@@ -7,7 +7,7 @@ from typing import Final
 from raftd.shared.limits import SLOW_INTERVAL_S
 
 PROBE_INTERVAL_S: Final = SLOW_INTERVAL_S
-"""How often one round runs with the minimal window, to measure the base latency again."""
+"""How often a *probe* runs: one round with the minimal window, to measure the base latency again."""
 FACTOR_MIN: Final = 0.5
 FACTOR_MAX: Final = 4.0
 """How far one round may shrink or grow the window."""
@@ -18,8 +18,9 @@ _LATENCY_MIN_S: Final = 1e-6
 
 
 class Window:
-    """The `size` changes after each round, which ends when a window's worth of requests has been answered
-    that all entered after the round began."""
+    """One lane's window. Its `size`, the total cost of the requests that may run at once, changes after each
+    round, which ends when a window's worth of requests has been answered that all entered after the round
+    began."""
 
     def __init__(self, size_min: int, size_max: int) -> None:
         self.size = self._size_min = size_min
@@ -33,7 +34,7 @@ class Window:
         """The latency at the minimal window."""
         self._probe_at = -math.inf
         self._size_after_probe = 0
-        """Not 0 during a probe."""
+        """During a probe, the size to return to afterwards; otherwise 0."""
 
     def record(self, cost: int, latency_s: float) -> bool:
         """Record an answered request of this round. Return True if the round is complete."""

@@ -8,8 +8,11 @@ _AGE_MS_MAX = 10**15
 
 
 class BackupAge:
+    """The latest report of the *uploader*, the process that runs `clientctl backup run`."""
+
     def __init__(self) -> None:
         self._complete_at: float | None = None
+        """The time up to which the backup is complete, on Trio's clock; None before the first report."""
         self._reported_at = 0.0
         self.oldest_ms = self.missing_bytes = 0
         self.space = BackupSpace()

@@ -79,14 +79,19 @@ class KeepAliveStream:
 
     @ends_its_call
     def _on_renewed(self, responses: Sequence[LeaseKeepAliveResponse]) -> None:
-        repeated = min(len(responses), len(self._pending), KEEPALIVES_AT_ONCE)
-        del self._leases[: len(responses) - repeated]
+        # The batch began with the pending leases, so the first responses are theirs.
+        retried_count = min(len(responses), len(self._pending), KEEPALIVES_AT_ONCE)
+        del self._leases[: len(responses) - retried_count]
         self._is_renewing, self._responses = False, responses
+        # A proxy takes pending responses, and retries those renewals itself. For any other client, they are
+        # withheld and retried here.
         if TAKES_PENDING not in self._call.metadata:
-            self._pending[:repeated] = [
-                response.ID for response in responses[:repeated] if response.TTL == PENDING_TTL
+            self._pending[:retried_count] = [
+                response.ID for response in responses[:retried_count] if response.TTL == PENDING_TTL
             ]
-            self._pending += [response.ID for response in responses[repeated:] if response.TTL == PENDING_TTL]
+            self._pending += [
+                response.ID for response in responses[retried_count:] if response.TTL == PENDING_TTL
+            ]
             self._responses = [response for response in responses if response.TTL != PENDING_TTL]
         if self._responses:
             self._deadline = math.inf

@@ -71,10 +71,11 @@ class KV:
             self._backend.write(Kind.TXN, request, call)
         elif is_slow_to_check(request):
             call.spawn(
-                partial(trio.to_thread.run_sync, _if_read_only, request), partial(self._txn, request, call)
+                partial(trio.to_thread.run_sync, _parse_if_read_only, request),
+                partial(self._txn, request, call),
             )
         else:
-            self._txn(request, call, _if_read_only(request))
+            self._txn(request, call, _parse_if_read_only(request))
 
     def _txn(self, request: bytes, call: Call, read: rpc_pb2.TxnRequest | None) -> None:
         if read is None:
@@ -84,6 +85,6 @@ class KV:
             self._backend.read(request, read, call)
 
 
-def _if_read_only(request: bytes) -> rpc_pb2.TxnRequest | None:
+def _parse_if_read_only(request: bytes) -> rpc_pb2.TxnRequest | None:
     parsed = parse(rpc_pb2.TxnRequest, request)
     return parsed if is_read_only(parsed) else None

@@ -23,7 +23,8 @@ from raftd.shared.transport.method import Method
 
 
 class LeaderGate:
-    """`refusal` returns the error for a call that finds no leader. `run` must be running."""
+    """Makes calls wait briefly for a leader. `refusal` returns the error for a call that finds no leader.
+    `run` must be running."""
 
     def __init__(
         self, leadership: Leadership, refusal: Callable[[], errors.Error] = lambda: errors.NO_LEADER

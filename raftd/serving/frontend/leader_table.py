@@ -45,6 +45,7 @@ class TableFrontend(ABC):
         self.backup_age = backup_age
         self._counters = counters
         self._pauses: set[trio.CancelScope] = set()
+        """The scope in which each watcher waits that has been told of a longer pause between heartbeats."""
 
     def service(self) -> Service:
         descriptor = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"]
@@ -62,6 +63,7 @@ class TableFrontend(ABC):
             is_quiet = update.commit_index == update.applied_index == applied_index
             quiet_heartbeats = quiet_heartbeats + 1 if is_quiet else 0
             members_sent, applied_index = members, update.applied_index
+            # Only nodes slow their heartbeats down; the updates of a proxy have no member id.
             if request.allows_pauses and update.member_id and quiet_heartbeats >= IDLE_AFTER_HEARTBEATS:
                 update.pause_ms = IDLE_PAUSE_MS
                 self._pauses.add(pause)
@@ -80,6 +82,7 @@ class TableFrontend(ABC):
             pause.cancel()
 
     async def counters(self, request: CountersRequest, call: Call) -> CountersReply:
+        # A request with padding probes whether the network path carries large messages, so echo it.
         if request.padding:
             return CountersReply(padding=request.padding[:PROBE_BYTES])
         return CountersReply(counters=self._counters())

@@ -24,17 +24,17 @@ async def stream_range(read: Start, request: RangeRequest, call: Call) -> None:
     """Fetch the pages with `read`, and send them. Merged, the pages are the reply to Range; only the last has
     `header`, `more` and `count`."""
     _check_supported(request)
-    wanted, page_keys = request.limit if request.limit > 0 else float("inf"), FIRST_PAGE_KEYS
+    keys_left, page_keys = request.limit if request.limit > 0 else float("inf"), FIRST_PAGE_KEYS
     summary: RangeResponse | None = None
     while True:
-        request.limit = int(min(wanted, page_keys))
+        request.limit = int(min(keys_left, page_keys))
         reply = bytes(await invoke(read, request.SerializeToString(), call))
         page = RangeResponse.FromString(reply)
         if summary is None:
             summary = RangeResponse(header=page.header, count=page.count)
             request.revision = request.revision if request.revision > 0 else page.header.revision
-        wanted -= len(page.kvs)
-        if not (page.more and wanted):
+        keys_left -= len(page.kvs)
+        if not (page.more and keys_left):
             summary.more = page.more
             summary.kvs.extend(page.kvs)
             await call.send(RangeStreamResponse(range_response=summary))

@@ -20,8 +20,9 @@ _NO_REGISTRATION: Final = errors.Error(
 
 
 class RelayedCommands:
-    """`finish` gets all results, refusals included. `deadline_of` turns a command's `remaining_ms` into its
-    deadline. `number` and `user` are as in `Pipeline.take`.
+    """The pending commands of one client's stream. `finish` gets all results, refusals included.
+    `deadline_of` turns a command's `remaining_ms` into its deadline. `number` and `user` are as in
+    `Pipeline.take`.
 
     Invariant: `_sessions` maps each session to its count of pending commands, and `commands` is the sum.
     """
@@ -53,6 +54,7 @@ class RelayedCommands:
     def start(self, batch: Batch) -> Sequence[int]:
         """Queue a batch, which is sent to the leader in one piece. Return the sequence numbers of the
         accepted commands."""
+        # Session 0 carries the commands that register new sessions.
         if not batch.session:
             self._register(batch.commands)
             return ()
@@ -101,6 +103,8 @@ class RelayedCommands:
 
     @ends_its_call
     def _on_registered(self, correlation: int, result: Result) -> None:
+        """Pass on a registration's result. The pipeline has numbered the command itself, so put back the
+        client's number, `correlation`."""
         self._registrations.discard(result.sequence)
         self._finish([result._replace(sequence=correlation)])
 

@@ -24,6 +24,7 @@ class SendPacing:
         self._caught_up = caught_up
         self._permits = sends_per_turn
         self._direct_permits = WATCH_SENDS_AT_ONCE
+        """The permits for *direct* sends, which bypass the stream's writer task."""
         self._waiting = Waiters()
         self._exhausted = trio.Event()
 

@@ -55,7 +55,7 @@ class Replies:
         self._not_leader: NotLeader | None = None
         self._open_bytes = 0
         """The size of the message that is being built."""
-        self._full: deque[tuple[_Contents, int]] = deque()
+        self._completed_messages: deque[tuple[_Contents, int]] = deque()
         """Completed messages and their sizes."""
         self.is_due = False
         """True if a send by `run` is already scheduled."""
@@ -96,11 +96,11 @@ class Replies:
     def send_now(self) -> None:
         """Send the buffered results now. If earlier messages are queued or the stream is busy, leave it to
         `run`."""
-        if self._full or not self._open_bytes or not self._stream.is_writable():
+        if self._completed_messages or not self._open_bytes or not self._stream.is_writable():
             self.send_soon()
             return
         self._close_message()
-        contents, size_bytes = self._full.popleft()
+        contents, size_bytes = self._completed_messages.popleft()
         try:  # noqa: SIM105  # `suppress` would leave compiled code three times
             self._stream.offer(self._encode(contents))
         except StreamEnded, Status:
@@ -120,15 +120,16 @@ class Replies:
             else:
                 await self._sender.park()
             self.is_due = False
-            while self._full or self._open_bytes:
-                if not self._full:
+            while self._completed_messages or self._open_bytes:
+                if not self._completed_messages:
                     self._close_message()
-                contents, size_bytes = self._full[0]  # left queued, or `send_now` could overtake it
+                # The message stays queued while it is sent, or `send_now` could overtake it.
+                contents, size_bytes = self._completed_messages[0]
                 reply = self._encode(contents)
                 if size_bytes > LARGE_MESSAGE_BYTES_MAX:
                     await trio.lowlevel.checkpoint()  # packing and sending each copy the reply twice
                 await self._stream.send(reply)
-                self._full.popleft()
+                self._completed_messages.popleft()
                 del contents, reply  # free a large reply before waiting for a slow client
                 await self._stream.idle()
                 self._release(size_bytes)
@@ -157,7 +158,7 @@ class Replies:
 
     def _close_message(self) -> None:
         contents = self._results, self._read_results, self._not_leader, self._written
-        self._full.append((contents, self._open_bytes))
+        self._completed_messages.append((contents, self._open_bytes))
         self._results, self._read_results, self._not_leader, self._written = [], [], None, []
         self._open_bytes = 0
 

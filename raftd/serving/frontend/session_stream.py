@@ -108,6 +108,7 @@ class SessionFrontend(ABC):
                     self._batches_left.extend(_in_parts(batch))
 
     def _admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
+        # Skip the admission if the stream has none, or if the batch is empty.
         if self._replies.meter is None or not (batch is None or batch.kinds):
             self._on_admitted(batch, reads, None)
         else:

@@ -71,7 +71,7 @@ class ReadBatches(ABC):
             self._expected_reads = 0
         full_count = self._expected_reads if self._expected_reads >= READ_BATCH_MIN else 1
         if count == full_count:
-            self._poller.call_soon(self._release)
+            self._poller.call_soon(self._send_when_allowed)
         elif count == 1:
             self._delay.start(current_time(), count)
             self._timer.deadline = self._delay.due_at
@@ -84,13 +84,13 @@ class ReadBatches(ABC):
             # This process may have been descheduled: first read what has arrived meanwhile.
             await trio.lowlevel.checkpoint()
             if self._delay.is_over(current_time(), len(self._batch)):
-                self._release()
+                self._send_when_allowed()
 
     def flush(self) -> None:
         """Send the batch now, however many are in flight."""
         self._send()
 
-    def _release(self) -> None:
+    def _send_when_allowed(self) -> None:
         """Send the batch. If too many batches are in flight, it waits for the next answer or a timer."""
         if self._delay.due_at != math.inf:
             self._delay.stop()

@@ -40,6 +40,7 @@ class EventOptions(NamedTuple):
 
 
 PLAIN: Final = EventOptions()
+"""The options of a watch without filters, previous values or fragments."""
 
 
 def event_options(request: WatchCreateRequest) -> EventOptions:

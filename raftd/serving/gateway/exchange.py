@@ -75,7 +75,7 @@ class Exchange:
         self._admit: Callable[[str], Identity | None] | None = scope.get("admit")
         self._receive = receive
         self._send = send
-        self._streams = False
+        self._has_begun_stream = False
 
     def admit(self, method_path: str) -> Identity | None:
         """Authorize the request, and return the caller's identity. Raises Status if it may not call this gRPC
@@ -134,13 +134,13 @@ class Exchange:
     async def send_result(self, line: Serialized) -> None:
         """Send a line of a stream, or a piece of a large reply. It is one HTTP chunk, as in etcd: etcd3gw
         parses the chunks of a stream, not its lines."""
-        if not self._streams:
+        if not self._has_begun_stream:
             await self._start(200)
-            self._streams = True
+            self._has_begun_stream = True
         await self._send({"type": "http.response.body", "body": line, "more_body": True})
 
     async def end_stream(self) -> None:
-        if not self._streams:
+        if not self._has_begun_stream:
             await self._start(200)
         await self._send({"type": "http.response.body", "body": b""})
 
@@ -148,7 +148,7 @@ class Exchange:
         """Send an error response. Clients of etcd's older gateway read `error` and `code`; those of the newer
         one read `code` and `message`."""
         http_status = HTTP_STATUSES[status.code]
-        if self._streams:
+        if self._has_begun_stream:
             error = {
                 "code": status.code,
                 "grpc_code": status.code,

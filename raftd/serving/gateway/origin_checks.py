@@ -10,9 +10,9 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 
-_OWN: Final = ("same-origin", "none")
+_OWN_SITE_VALUES: Final = ("same-origin", "none")
 """The values of Sec-Fetch-Site for this server's own pages, and for a URL that the user typed."""
-_PROBES: Final = ("health", "livez", "readyz")
+_PROBE_PATHS: Final = ("health", "livez", "readyz")
 """Load balancers probe these paths under any host name. They expose no data."""
 
 
@@ -23,7 +23,7 @@ def check_host(method: str, path: str, headers: Mapping[str, str], allowed: Coll
     IP addresses and names without a dot, such as localhost, always pass; `allowed` lists further names, or
     "*". TLS needs no such check, because browsers match the name against the certificate.
     """
-    if method == "OPTIONS" or path.removeprefix("/").partition("/")[0] in _PROBES or "*" in allowed:
+    if method == "OPTIONS" or path.removeprefix("/").partition("/")[0] in _PROBE_PATHS or "*" in allowed:
         return
     host = headers.get("host", "")
     name = _hostname(f"//{host}") or host
@@ -40,7 +40,7 @@ def check_site(headers: Mapping[str, str], allowed: Collection[str]) -> None:
     be in `allowed`."""
     site, origin, host = (headers.get(name, "") for name in ("sec-fetch-site", "origin", "host"))
     if site:
-        is_own = site in _OWN
+        is_own = site in _OWN_SITE_VALUES
     else:
         scheme, _, authority = origin.partition("://")
         is_own = not origin or authority == host or (scheme == "https" and _hostname(origin) in allowed)

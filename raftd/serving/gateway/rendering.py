@@ -14,7 +14,8 @@ from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import KIB, MIB
 
 SLICE_BYTES: Final = 32 * KIB
-"""Of the serialized reply. With the smallest keys, a slice takes about 10 ms."""
+"""How much of a serialized reply is rendered in one step. With the smallest keys, a slice takes about 10
+ms."""
 JOINED_INLINE_BYTES: Final = 4 * MIB
 PIECE_BYTES: Final = 256 * KIB
 """The size of the chunks in which the result is kept and sent."""
@@ -70,7 +71,7 @@ def json_slices(data: bytes, start: int, end: int, kind: type[Message]) -> Itera
     for count, span in enumerate(spans_of(data, start, end, SLICE_BYTES), 1):
         by_number[span.number].append(span)
         if count % 8 == 0:
-            yield ""
+            yield ""  # no text yet, but the caller can let the event loop run
     separator = "{"
     descriptor: Any = kind.DESCRIPTOR
     for number, spans in sorted(by_number.items()):
@@ -86,6 +87,7 @@ def json_slices(data: bytes, start: int, end: int, kind: type[Message]) -> Itera
                         data, span.value_start, span.end, GetMessageClass(field.message_type)
                     )
                 else:
+                    # The slice strips `"name":[` and `]`, which leaves only the elements.
                     yield opening + _render_spans(data, [span], kind)[len(name) + 1 : -1]
             yield "]"
         elif len(spans) == 1 and _is_large_message(spans[0], field):
@@ -107,5 +109,5 @@ def _is_large_message(span: Span, field: Any) -> bool:
 
 
 def _render_spans(data: bytes, spans: list[Span], kind: type[Message]) -> str:
-    """Return the name and the value of the one field that the spans hold."""
+    """Return the name and the value of the one field that the spans hold, without the braces around them."""
     return render(kind.FromString(b"".join([data[span.start : span.end] for span in spans])))[1:-1]

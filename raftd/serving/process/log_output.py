@@ -34,15 +34,15 @@ class LogOutput:
         self._changed = threading.Condition()
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
-        self._unreported = 0
-        self._is_queued = _may_block(stream)
-        if self._is_queued:
+        self._unreported_drops = 0
+        self._uses_queue = _may_block(stream)
+        if self._uses_queue:
             threading.Thread(target=self._write_queued, name="log", daemon=True).start()
             atexit.register(self.drain)
 
     def msg(self, line: str) -> None:
-        if not self._is_queued:
-            self._try(lambda: self._write(line + "\n"))
+        if not self._uses_queue:
+            self._write_or_drop(lambda: self._write(line + "\n"))
             return
         data = (line + "\n").encode(self._stream.encoding, "backslashreplace")
         with self._changed:
@@ -74,26 +74,26 @@ class LogOutput:
             with self._changed:
                 self._changed.wait_for(lambda: self._queue)
             # Bypass the stream object: Python aborts at exit if a blocked thread holds the stream's lock.
-            self._try(lambda: write_all(self._stream.fileno(), memoryview(self._queue[0])))
+            self._write_or_drop(lambda: write_all(self._stream.fileno(), memoryview(self._queue[0])))
             with self._changed:
                 self._queued_bytes -= len(self._queue.popleft())
                 self._changed.notify_all()
 
-    def _try(self, write: Callable[[], None]) -> None:
+    def _write_or_drop(self, write: Callable[[], None]) -> None:
         try:
             write()
         except OSError, ValueError:  # the reader is gone, the disk is full, or the stream is closed
             self._drop()
             return
         with self._changed:
-            if not self._unreported or len(self._queue) > 1:  # report the gap after the lines before it
+            if not self._unreported_drops or len(self._queue) > 1:  # report the gap after the lines before it
                 return
-            count, self._unreported = self._unreported, 0
+            count, self._unreported_drops = self._unreported_drops, 0
         self._report_dropped(count)
 
     def _drop(self) -> None:
         with self._changed:
-            self._unreported += 1
+            self._unreported_drops += 1
             LogOutput.dropped_lines += 1
 
 

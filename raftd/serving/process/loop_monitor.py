@@ -1,7 +1,8 @@
 """Measures how long the event loop is blocked, and logs the cause if that exceeds the bound.
 
-A step's wall time is capped at the CPU time that the process has used since the last sample. So a pause of
-the process does not count, but a busy process that waits for a core can overstate a step.
+A *step* is one run of a task or a callback, until it returns to the loop. A step's wall time is capped at the
+CPU time that the process has used since the last sample. So a pause of the process does not count, but a busy
+process that waits for a core can overstate a step.
 """
 
 import time
@@ -71,7 +72,8 @@ class LoopMonitor(trio.abc.Instrument):
             trio.lowlevel.remove_instrument(self)
 
     async def _sample(self, interval_s: float) -> float:
-        """Return the CPU time that the process has used meanwhile."""
+        """Sleep for `interval_s`, and record how long the loop was blocked meanwhile. Return the CPU time
+        that the process has used."""
         due_at, all_threads_s, own_s = (
             time.perf_counter() + interval_s,
             time.process_time(),

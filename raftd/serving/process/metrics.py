@@ -38,16 +38,16 @@ def counter(name: str, about: str, value: float) -> Metric:
 def counters(name: str, about: str, label: str, values: Mapping[str, float]) -> Metric:
     """Return one counter for each value of the label."""
     family = CounterMetricFamily(name, about, labels=[label])
-    for of, value in values.items():
-        family.add_metric([of], value)
+    for label_value, value in values.items():
+        family.add_metric([label_value], value)
     return family
 
 
 def gauges(name: str, about: str, label: str, values: Mapping[str, float]) -> Metric:
     """Return one gauge for each value of the label."""
     family = GaugeMetricFamily(name, about, labels=[label])
-    for of, value in values.items():
-        family.add_metric([of], value)
+    for label_value, value in values.items():
+        family.add_metric([label_value], value)
     return family
 
 
@@ -59,8 +59,8 @@ def histogram(name: str, about: str, durations: Histogram) -> Metric:
 def histograms(name: str, about: str, label: str, values: Mapping[str, Histogram]) -> Metric:
     """Return one histogram for each value of the label."""
     family = HistogramMetricFamily(name, about, labels=[label])
-    for of, durations in values.items():
-        family.add_metric([of], list(durations.cumulative()), durations.sum_s)
+    for label_value, durations in values.items():
+        family.add_metric([label_value], list(durations.cumulative()), durations.sum_s)
     return family
 
 
@@ -96,14 +96,14 @@ def of_traffic(admission: FairAdmission) -> Iterator[Metric]:
     received = CounterMetricFamily("grpc_server_msg_received", "Messages received.", labels=labels)
     sent = CounterMetricFamily("grpc_server_msg_sent", "Messages sent.", labels=labels)
     for method, calls in traffic.methods():
-        of = [_TYPES[method.client_streaming, method.server_streaming], *method.path[1:].split("/")]
-        started.add_metric(of, calls.started)
-        received.add_metric(of, calls.received)
-        sent.add_metric(of, calls.sent)
+        label_values = [_TYPES[method.client_streaming, method.server_streaming], *method.path[1:].split("/")]
+        started.add_metric(label_values, calls.started)
+        received.add_metric(label_values, calls.received)
+        sent.add_metric(label_values, calls.sent)
         has_all_codes = not method.is_stream and method.path.startswith(_WITH_ALL_CODES)
         for code, count in enumerate(calls.ended):
             if count or code == OK or has_all_codes:
-                handled.add_metric([*of, _go_name(code)], count)
+                handled.add_metric([*label_values, _go_name(code)], count)
     yield from (started, handled, received, sent)
     about = "Bytes received from gRPC clients."
     yield counter("etcd_network_client_grpc_received_bytes_total", about, traffic.received_bytes)

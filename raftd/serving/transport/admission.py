@@ -30,7 +30,8 @@ class Connection(Protocol):
 
 
 class Account:
-    """The admission of one connection's calls. No method raises unless it says so."""
+    """Admits one connection's calls, and accounts for the memory that they take. No method raises unless it
+    says so."""
 
     def admit(self, call: Call) -> None:
         """Execute a call whose request has arrived, now or later, or finish it with a refusal."""
@@ -57,6 +58,8 @@ class Account:
 
 
 class Admission:
+    """The overload control of one port. It opens an `Account` for each connection."""
+
     def open(self, connection: Connection) -> Account:
         return Account()
 

@@ -51,20 +51,20 @@ class Http2Responder:
         self._output = output
         self._stream = stream
         self._call = call
-        self._has_all = False
+        self._has_whole_body = False
         """True once the application has received the whole body."""
 
     async def receive(self) -> Mapping[str, Any]:
         if self._expects_continue and not self._stream.has_ended_there:
             self.begin(100, [])
             self._output.send()
-        if self._has_all:
+        if self._has_whole_body:
             # After the body, `receive` waits for the client to disconnect, which cancels this task.
             await trio.sleep_forever()
         try:
             body = b"".join(await self._call.receive_all())
         except StreamEnded:
-            self._has_all = True
+            self._has_whole_body = True
             return {"type": "http.request", "body": b""}
         return {"type": "http.request", "body": body, "more_body": True}
 

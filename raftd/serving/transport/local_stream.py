@@ -100,6 +100,8 @@ class _Direction:
             self._stream.is_delivering = False
 
     def on_taken(self, stream: Stream, size: int) -> None:
+        # An end reports what it has taken to the direction on which it sends, but the messages arrived on the
+        # opposite one.
         self.opposite.release()
 
     def release(self) -> None:

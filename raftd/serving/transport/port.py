@@ -22,7 +22,8 @@ STREAMS_MAX: Final = 2 * budgets.OPERATIONS
 
 
 class Port:
-    """The arguments are as in `raftd.serving.transport.grpc_server.serve`."""
+    """The state of one listening port. The arguments are as in
+    `raftd.serving.transport.grpc_server.serve`."""
 
     def __init__(
         self,
@@ -45,6 +46,7 @@ class Port:
             for method, start in service.methods.values()
         }
         self.uncounted = MethodCalls()
+        """Counters that no metric shows."""
         self.routes_of_proxies = {
             path: route if route.method.client_streaming else Route(route.method, route.start, self.uncounted)
             for path, route in self.routes.items()
@@ -60,8 +62,12 @@ class Port:
 
     def not_found_text(self, path: str) -> str:
         """Return the error for an unknown method. etcd's users expect its API at the peer port too."""
-        is_astray = path.startswith("/etcdserverpb.") and "/raftd.peer.Peer/Control" in self.routes
-        advice = "; this is a member's peer port, so use its client port" if is_astray else ""
+        is_client_call_at_peer_port = (
+            path.startswith("/etcdserverpb.") and "/raftd.peer.Peer/Control" in self.routes
+        )
+        advice = (
+            "; this is a member's peer port, so use its client port" if is_client_call_at_peer_port else ""
+        )
         return f"Method not found: {path}{advice}"
 
     def identity_in(self, certificate: bytes) -> Identity | None:

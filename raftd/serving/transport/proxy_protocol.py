@@ -35,6 +35,7 @@ async def read_header(connected: socket.socket) -> tuple[str, int] | None:
         raise ValueError("it is in --proxy-protocol-networks, but did not send a PROXY header")
     if head == _V1_PREFIX:
         while not head.endswith(b"\n") and len(head) < _V1_BYTES_MAX:
+            # Peek first, so as to consume nothing beyond the end of the line.
             arrived = await _receive(connected, _V1_BYTES_MAX - len(head), socket.MSG_PEEK)
             head += connected.recv(arrived.find(b"\n") + 1 or len(arrived))
         return _client_in_line(head)
@@ -46,6 +47,7 @@ async def read_header(connected: socket.socket) -> tuple[str, int] | None:
     if command == _V2_LOCAL or protocol not in _V2_FAMILIES:
         return None
     family, size = _V2_FAMILIES[protocol]
+    # The body begins with the source and destination addresses, followed by two ports of 2 bytes each.
     if len(body) < 2 * size + 4:
         raise ValueError(_MALFORMED)
     return socket.inet_ntop(family, body[:size]), int.from_bytes(body[2 * size : 2 * size + 2], "big")

@@ -36,14 +36,14 @@ async def measure_round_trips(
     """
     samples: deque[float] = deque(maxlen=PINGS_KEPT)
     slow_samples: deque[float] = deque(maxlen=FIRST_PINGS)
-    slow_since, is_in_doubt = 0.0, False
+    slow_since, may_be_slow = 0.0, False
     with suppress(Status):  # the connection's other users notice it too
         while True:
             sent_at = current_time()
             await ping()
             now = current_time()
             sample_s = now - sent_at
-            if not is_in_doubt:  # at that faster pace, the window would cover too short a time
+            if not may_be_slow:  # extra pings would make `samples` cover too short a time
                 samples.append(sample_s)
                 if sampled is not None:
                     sampled(sample_s)
@@ -55,7 +55,8 @@ async def measure_round_trips(
             else:
                 slow_since = slow_since if slow_samples else now
                 slow_samples.append(sample_s)
-            is_in_doubt = bool(slow_samples) and now < slow_since + SLOW_AFTER_S
-            measured(min(samples if is_in_doubt or not slow_samples else slow_samples))
+            # Pings have been slow, but not yet for long enough to call the server slow.
+            may_be_slow = bool(slow_samples) and now < slow_since + SLOW_AFTER_S
+            measured(min(samples if may_be_slow or not slow_samples else slow_samples))
             # Frequent pings find the gaps in a busy process's work.
-            await trio.sleep(RETRY_S if is_in_doubt else INTERVAL_S)
+            await trio.sleep(RETRY_S if may_be_slow else INTERVAL_S)

@@ -64,6 +64,7 @@ def keys_of(operation: str, request: Any, reply: Any = None) -> list[Keys]:
         return _keys_of_txn(request, reply)
     if isinstance(request, rpc_pb2.WatchRequest):
         request = request.create_request
+    # Proclaim and Resign have their key in the field `leader`.
     request = getattr(request, "leader", request)
     key = getattr(request, "key", None) or getattr(request, "name", None)
     if not isinstance(key, bytes) or not key:

@@ -56,6 +56,9 @@ def _clients(clients: Clients, owners: Iterable[str], seconds: float, rows: int)
             measures.setdefault(owner, [0] * len(_CLIENT_MEASURES))[-1] = count
     for host, parts in hosts.items():
         total = [sum(column) for column in zip(*parts, strict=True)]
+        # A host gets a row of its own only if it has several connections. `parts` has one entry for each
+        # connection that has made calls, and one for the count of open connections, which is the last
+        # measure.
         if len(parts) > 2 or total[-1] > 1:
             measures[host] = total
     usage = {}
@@ -164,6 +167,7 @@ def _add[Row: (ClientUsage, PrefixUsage)](total: Row, row: Row, measures: Iterab
 
 
 def _larger[Row: (ClientUsage, PrefixUsage)](row: Row, other: Row | None, measures: Iterable[str]) -> Row:
+    """Raise each measure of `row` to that of `other` if that is higher, and return `row`."""
     for field in measures:
         setattr(row, field, max(getattr(row, field), getattr(other, field, 0)))
     return row
@@ -172,6 +176,7 @@ def _larger[Row: (ClientUsage, PrefixUsage)](row: Row, other: Row | None, measur
 def _highest[Row: (ClientUsage, PrefixUsage)](
     candidates: Iterable[Row], measures: Iterable[str], rows: int
 ) -> list[Row]:
+    """Return the rows that are among the top `rows` by any measure, those with the most calls first."""
     listed = list(candidates)
     chosen: set[int] = set()
     for field in measures:

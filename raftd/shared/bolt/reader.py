@@ -93,13 +93,16 @@ class BoltFile:
             for begin in (HEAD.size, page_bytes + HEAD.size):
                 meta = self._data[begin : begin + size]
                 if len(meta) == size and CHECKSUM.unpack(meta[-8:])[0] == checksum(meta[:-8]):
-                    magic, version, named_bytes, _, root, *_, transaction = META_FIELDS.unpack(meta[:-8])
-                    if (magic, version, named_bytes) == (MAGIC, VERSION, page_bytes):
+                    magic, version, stored_page_bytes, _, root, *_, transaction = META_FIELDS.unpack(
+                        meta[:-8]
+                    )
+                    if (magic, version, stored_page_bytes) == (MAGIC, VERSION, page_bytes):
                         valid.append((transaction, page_bytes, root))
         if not valid:
             is_packed = is_compressed(self._data[:HEAD_BYTES])
             raise NotBolt(f"it {COMPRESSED}" if is_packed else "it is not an etcd database")
-        return max(valid)[1:]
+        _, page_bytes, root = max(valid)  # the highest transaction id
+        return page_bytes, root
 
     def _leaves(self, page: int, seen: bytearray | None = None) -> Iterator[tuple[int, int]]:
         """Yield the offsets at which each leaf under a page begins and ends. `seen` detects cycles."""

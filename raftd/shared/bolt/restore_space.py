@@ -42,6 +42,7 @@ def restore_bytes(versions: Iterable[tuple[bytes, bytes]], compacted_revision: i
     for revision_key, row in versions:
         pair = KeyValue.FromString(row)
         stored += _share_of_pages(len(row) + _VERSION_OVERHEAD_BYTES)
+        # The tables escape NUL bytes like this, which makes the key longer.
         key = pair.key.replace(b"\0", b"\0\xff")
         index_bytes = (len(key) - 1) % CHUNK_BYTES + _INDEX_OVERHEAD_BYTES
         by_key += index_bytes
@@ -64,6 +65,8 @@ def restore_bytes(versions: Iterable[tuple[bytes, bytes]], compacted_revision: i
 
 
 def _share_of_pages(row_bytes: int) -> int:
+    """Return the disk space that a row takes: its share of a page if several such rows fit into one, and
+    otherwise whole pages."""
     if (rows_per_page := (PAGESIZE - _PAGE_HEADER_BYTES) // row_bytes) > 1:
         return PAGESIZE // rows_per_page + 1
     return -(-row_bytes // PAGESIZE) * PAGESIZE + _VERSION_OVERHEAD_BYTES

@@ -55,6 +55,7 @@ def scratch_map(directory: Path | None = None, *, has_large_values: bool = False
     # A table without row ids is smaller and faster, but reads a row's whole value to compare its key.
     layout = "" if has_large_values else "WITHOUT ROWID"
     try:
+        # Leaving this block removes the name of the file, while SQLite keeps it open.
         with tempfile.NamedTemporaryFile(dir=directory) if directory else nullcontext() as file:
             database = sqlite3.connect(file.name if file else "", check_same_thread=False)
         with closing(database):

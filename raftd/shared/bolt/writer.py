@@ -37,10 +37,12 @@ def write_bolt(file: BinaryIO, buckets: Mapping[bytes, Iterable[tuple[bytes, byt
     writer = _Writer(file)
     roots = {name: writer.bucket(rows) for name, rows in sorted(buckets.items())}
     root = writer.leaf([(name, BUCKET.pack(page, 0)) for name, page in roots.items()], IS_BUCKET)
-    return writer.end(root)
+    return writer.finish(root)
 
 
 class _Writer:
+    """Appends pages to the file. The first pages are left blank until `finish` knows their content."""
+
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._pages = _FREELIST_PAGE + 1
@@ -115,7 +117,8 @@ class _Writer:
         self._pages += pages
         return number
 
-    def end(self, root: int) -> int:
+    def finish(self, root: int) -> int:
+        """Write the meta pages and the empty freelist, and return the file's size."""
         fields = META_FIELDS.pack(
             MAGIC, VERSION, PAGE_BYTES, 0, root, 0, _FREELIST_PAGE, self._pages, _TRANSACTION
         )

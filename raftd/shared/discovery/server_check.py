@@ -62,8 +62,8 @@ class ExpectedServer(NamedTuple):
             )
 
     def _failure(self, kind: type[Status], problem: str, cause: Status | None = None) -> Status:
-        plain = not_connected(self.address, Reason.CONNECTION_FAILED, problem)
-        return kind(*plain.args, reason=plain.reason, details=plain.details, cause=cause)
+        template = not_connected(self.address, Reason.CONNECTION_FAILED, problem)
+        return kind(*template.args, reason=template.reason, details=template.details, cause=cause)
 
 
 async def _identify(channel: Any) -> table_pb2.TableUpdate | rpc_pb2.ResponseHeader:

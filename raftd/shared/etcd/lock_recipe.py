@@ -137,28 +137,28 @@ async def wait_for_turn(
     `until_deleted` watches a key from a given revision, and may return early. `warn` is called once for each
     key that has to be waited for although it is not a claim to this lock. Raises `Obstructed`.
     """
-    oldest, older = first(name), first(name)
-    oldest.max_create_revision = older.max_create_revision = revision - 1
-    older.sort_order = RangeRequest.DESCEND
+    oldest, next_older = first(name), first(name)
+    oldest.max_create_revision = next_older.max_create_revision = revision - 1
+    next_older.sort_order = RangeRequest.DESCEND
     foreign_keys: set[bytes] = set()
     while True:
-        before = await read(older)
+        before = await read(next_older)
         own = await read(RangeRequest(key=key))
         if not own.kvs or own.kvs[0].create_revision != revision:
             return None
         if not before.kvs:
             return own.header
         if not (heads := (await read(oldest)).kvs):
-            continue
+            continue  # the older keys have been deleted since the first read
         head, predecessor = heads[0], before.kvs[0]
         if not head.lease:
             raise Obstructed(name, head.key)
         # Each waiter watches only its predecessor, so that a deletion wakes one waiter and not all. A
         # predecessor without a lease may be the holder's own data, which obstructs the queue only if the
         # holder leaves it behind. In that case, watch the holder instead.
-        awaited = predecessor if predecessor.lease else head
-        for key_value in (head, awaited):
+        to_watch = predecessor if predecessor.lease else head
+        for key_value in (head, to_watch):
             if not is_claim(name, key_value) and key_value.key not in foreign_keys:
                 foreign_keys.add(key_value.key)
                 warn(key_value.key)
-        await until_deleted(awaited.key, before.header.revision + 1)
+        await until_deleted(to_watch.key, before.header.revision + 1)

@@ -75,6 +75,7 @@ class ClientConnection(Connection[Response]):
 
     def open(self, block: bytes) -> Stream:
         """Start a call with the header block `block`."""
+        # A client's stream ids are odd: 1, 3, 5 and so on.
         self.last_stream += 1 if self._is_new else 2
         self._is_new = False
         stream = Stream(self.last_stream, self.outgoing.stream_window)
@@ -132,7 +133,7 @@ class ClientConnection(Connection[Response]):
         elif stream.is_answered:
             self._finish(stream, UNKNOWN, "the server did not send a status", response.metadata)
         else:
-            self._finish(stream, *_meaning(response), ())
+            self._finish(stream, *_status_of_non_grpc(response), ())
 
     def _on_response_headers(self, stream: Stream, response: Response) -> None:
         if stream.is_answered or not response.http_status:
@@ -140,17 +141,17 @@ class ClientConnection(Connection[Response]):
             return
         stream.is_answered = True
         if response.http_status != 200 or not response.is_grpc:
-            self._finish(stream, *_meaning(response), ())
+            self._finish(stream, *_status_of_non_grpc(response), ())
 
     def _finish(self, stream: Stream, code: int, text: str, metadata: Metadata) -> None:
-        self._leave(stream)
+        self._close_stream(stream)
         self._events.append(Ended(stream, code, text, metadata))
 
     def _refuse(self, stream: Stream, code: int, text: str) -> None:
         super()._refuse(stream, code, text)
-        self._leave(stream)
+        self._close_stream(stream)
 
-    def _leave(self, stream: Stream) -> None:
+    def _close_stream(self, stream: Stream) -> None:
         if stream.has_ended_here and stream.has_ended_there:
             self._forget(stream.id)
         else:
@@ -164,6 +165,7 @@ class ClientConnection(Connection[Response]):
                 self._finish(last.stream, UNKNOWN, "the server did not send a status", ())
 
     def _is_idle(self, stream_id: int) -> bool:
+        """True if no such stream has ever been opened, which RFC 9113 calls idle."""
         return stream_id > self.last_stream or stream_id % 2 == 0
 
 
@@ -174,7 +176,7 @@ def meaning_of_reset(code: int) -> tuple[int, str]:
     return INTERNAL, f"the server ended the call with HTTP/2 error {code}"
 
 
-def _meaning(response: Response) -> tuple[int, str]:
+def _status_of_non_grpc(response: Response) -> tuple[int, str]:
     code = _CODES_OF_HTTP.get(response.http_status, UNKNOWN)
     content = response.content_type or "no content"
     return code, f"not a gRPC response: HTTP status {response.http_status}, {content}"

@@ -9,6 +9,7 @@ from raftd.shared.http2.grpc import NOTHING_READ
 from raftd.shared.http2.header_blocks import NO_TABLE
 
 _NOTHING: Final[deque[bytes | memoryview]] = deque(maxlen=0)
+"""The shared, always empty queue of the streams that have never had to queue data."""
 
 
 class Stream:
@@ -72,12 +73,12 @@ class Outgoing:
         self.window = frames.INITIAL_WINDOW
         self._waiting: dict[int, Stream] = {}
         # The first header block announces that the dynamic table is not used.
-        self._table_size = NO_TABLE
+        self._table_size_prefix = NO_TABLE
 
     @property
     def has_sent_headers(self) -> bool:
         """True once the first header block has been sent, so later ones need no prefix."""
-        return not self._table_size
+        return not self._table_size_prefix
 
     def add_data(self, stream: Stream, data: bytes) -> None:
         """Send data on a stream, queuing what the stream's or the connection's window does not allow."""
@@ -120,8 +121,8 @@ class Outgoing:
 
     def header_frames(self, number: int, flags: int, block: bytes) -> bytes:
         """Return the frames of a header block, usually one. They must be sent in the order of these calls."""
-        if self._table_size:
-            block, self._table_size = self._table_size + block, b""
+        if self._table_size_prefix:
+            block, self._table_size_prefix = self._table_size_prefix + block, b""
         size = frames.FRAME_BYTES_MIN
         if len(block) <= size:
             return frames.frame(frames.HEADERS, flags | frames.END_HEADERS, number, block)

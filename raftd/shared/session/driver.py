@@ -1,4 +1,8 @@
-"""The loop that opens a session stream, drives a pipeline on it, and retries. All programs use it."""
+"""The loop that opens a session stream, drives a pipeline on it, and retries. All programs use it.
+
+To *drive* a pipeline is to send its operations on a stream, and to receive their results. A stream that the
+pipeline has left then *drains*: it stays open for the results that its server still owes.
+"""
 
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Final, NamedTuple, Protocol

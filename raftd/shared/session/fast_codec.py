@@ -132,6 +132,7 @@ def headers_only(first: int, count: int, node_fields: bytes = b"") -> list[bytes
         if revision < len(_LOW_SEVEN_BITS):
             bodies.append(_node_fields(node_fields).added_to(header_only(revision)))
             continue
+        # Compute the shared bytes for the first such revision, and again when the low seven bits wrap around.
         if not (after and revision & 0x7F):
             before, after = _around_low_bits(revision >> 7, node_fields)
         bodies.append(before + _LOW_SEVEN_BITS[revision & 0x7F] + after)

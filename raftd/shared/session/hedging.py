@@ -22,6 +22,8 @@ REFUSALS: Final = frozenset({INVALID_ARGUMENT, OUT_OF_RANGE, PERMISSION_DENIED})
 
 
 class Hedging:
+    """Tracks how long reads usually take, as a moving average."""
+
     def __init__(self) -> None:
         self._usual_s = 0.0
 

@@ -27,8 +27,8 @@ class Kind(IntEnum):
     """Proposed only by members. Extends the lifetime of tokens that are in use
     (`raftd.kv.auth.token_renewals`)."""
     LEASE_CHECKPOINT = 14
-    """Proposed only by the leader. Records the cluster time, and that the long leases in the request were
-    renewed (`raftd.kv.requests.lessor`)."""
+    """Proposed only by the leader. Records the cluster time, and that the leases in the request, which have
+    long TTLs, were renewed (`raftd.kv.requests.lessor`)."""
     ENABLE_PRUNING = 15
     """Proposed only by the leader. Request: empty. From here on, compactions remove the unused links of long
     keys (`raftd.kv.mvcc.pruning`)."""

@@ -65,15 +65,15 @@ class PendingOperations:
         if now < self.paused_until or not (self.commands.unsent or self.reads.unsent):
             return None
         reads: list[Read] = []
-        used = 0
+        used_bytes = 0
         if self.reads.unsent:
             # Reads get at most half of the message, so that neither kind starves the other.
-            reads, used = self.reads.next_reads(now, self.limits.message_bytes_max // 2)
-        batches, used = self.commands.next_batches(now, used)
+            reads, used_bytes = self.reads.next_reads(now, self.limits.message_bytes_max // 2)
+        batches, used_bytes = self.commands.next_batches(now, used_bytes)
         # A server ends the stream if it receives a larger message. One oversized operation would then fail
         # all others, on this stream and on every later one.
         bytes_max = max(self.limits.message_bytes_max, self.limits.request_bytes_max + COMMAND_BYTES_OVERHEAD)
-        assert used <= bytes_max, f"a message of {used} bytes"
+        assert used_bytes <= bytes_max, f"a message of {used_bytes} bytes"
         request = encode_request(batches, reads)
         if any(users := [self.commands.user_of(batch) for batch in batches]):
             request.users.extend(users)

@@ -5,7 +5,8 @@ from abc import ABC, abstractmethod
 
 
 class CommandQueue(ABC):
-    """Commands that wait for their numbers; see `raftd.shared.session.session.Session`."""
+    """The commands of one session that have no sequence numbers yet. `raftd.shared.session.session.Session`
+    implements this."""
 
     @abstractmethod
     def fill(self, now: float) -> bool:

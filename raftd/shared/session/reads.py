@@ -44,13 +44,13 @@ add reads."""
 
 
 class PendingReads:
-    """The pending reads of all callers. A read that gets UNAVAILABLE is retried with `keep`, and fails
+    """The pending reads of all callers. A read that gets UNAVAILABLE is retried if `keep` is set, and fails
     otherwise."""
 
     def __init__(self, limits: PipelineLimits, totals: Totals, keep: bool) -> None:
         self._limits = limits
         self._totals = totals
-        self._keep = keep
+        self._retries_unavailable = keep
         self.unsent: dict[int, _Entry] = {}
         self._sent: dict[int, _Entry] = {}
         self._next_number = 1
@@ -105,14 +105,14 @@ class PendingReads:
         """
         reads: list[tuple[int, bytes, bool, int, int, int]] = []
         used = 0
-        previous, ms = math.inf, 0
+        previous_deadline, ms = math.inf, 0
         for number, (read, _) in islice(self.unsent.items(), self._limits.message_operations_max):
             size = len(read.request) + COMMAND_BYTES_OVERHEAD
             if used and used + size > bytes_max:
                 break
             used += size
-            if read.deadline != previous:  # reads from one batch share a deadline
-                previous, ms = read.deadline, remaining_ms(read.deadline, now)
+            if read.deadline != previous_deadline:  # reads from one batch share a deadline
+                previous_deadline, ms = read.deadline, remaining_ms(read.deadline, now)
             reads.append((number, read.request, read.txn, read.min_revision, ms, read.client))
         if len(reads) == len(self.unsent):
             self._sent.update(self.unsent)
@@ -136,13 +136,14 @@ class PendingReads:
             read, finish = waiting
             if code != errors.UNAVAILABLE:
                 summary.served = True
-            elif self._keep and not is_too_late_to_retry(read.deadline, now):
+            elif self._retries_unavailable and not is_too_late_to_retry(read.deadline, now):
                 summary.send_again(text)
                 retries[number] = waiting
                 continue
             else:
                 summary.unavailable = True
             finished.append(read)
+            # Consecutive results with the same callback are delivered in one call.
             if finish is not previous:
                 previous, ended = finish, []
                 deliveries.append((finish, ended))
@@ -170,13 +171,13 @@ class PendingReads:
                 due.append(number)
             else:
                 self._totals.nearest = min(self._totals.nearest, read.deadline)
-        return self._end(due, *errors.TIMEOUT)
+        return self._fail(due, *errors.TIMEOUT)
 
     def end_all(self, code: int, text: str, body: bytes = b"") -> list[EndedReads]:
         """Fail all reads with these `failure_fields`."""
-        return self._end([*self._sent, *self.unsent], code, text, body)
+        return self._fail([*self._sent, *self.unsent], code, text, body)
 
-    def _end(self, numbers: Iterable[int], code: int, text: str, body: bytes = b"") -> list[EndedReads]:
+    def _fail(self, numbers: Iterable[int], code: int, text: str, body: bytes = b"") -> list[EndedReads]:
         deliveries: list[EndedReads] = []
         for number in numbers:
             waiting = self._sent if number in self._sent else self.unsent

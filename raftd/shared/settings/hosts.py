@@ -18,7 +18,7 @@ def checked_host(host: str) -> str:
         ipaddress.IPv6Address(name)
         return host
     if not name.isascii():
-        checked_host(name.encode("idna").decode())
+        checked_host(name.encode("idna").decode())  # raises if the form that DNS will see is invalid
     if ":" in name or not all(
         0 < len(label) <= _LABEL_CHARACTERS_MAX for label in name.removesuffix(".").split(".")
     ):

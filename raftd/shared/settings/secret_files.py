@@ -25,6 +25,7 @@ def mode_if_exposed(file: int, *, trusts_group: bool = False) -> str:
         return ""
     status = os.fstat(file)
     mode = stat.S_IMODE(status.st_mode)
+    # 0o077 is any access by the group or by others; 0o037 lets the group read.
     is_open = mode & (0o037 if trusts_group or status.st_uid == 0 else 0o077)
     return f"{mode:04o}" if is_open and not os.fstatvfs(file).f_flag & os.ST_RDONLY else ""
 
@@ -33,6 +34,7 @@ def is_in_private_directory(path: Path) -> bool:
     """True if only this user and root can reach a file, whatever its own mode. Raises OSError."""
     directory = path.resolve().parent.stat()
     is_closed = directory.st_uid in (os.geteuid(), 0) and not directory.st_mode & 0o077
+    # A second hard link could make the file reachable through another directory.
     return is_closed and path.stat().st_nlink == 1
 
 

@@ -34,6 +34,7 @@ class AwakeClock:
 
     def __init__(self) -> None:
         self._paused_s = 0.0
+        """The total length of all pauses so far."""
         self._timeouts: dict[Timeout, None] = {}
         self._tick_at = math.inf
         """On Trio's clock. Infinite while the timer is not running."""
@@ -48,6 +49,7 @@ class AwakeClock:
 
     def now(self) -> float:
         """Return the time of Trio's clock, without the pauses."""
+        # While a tick is overdue, the clock stands still: the pause has not been added to `_paused_s` yet.
         return min(current_time(), self._tick_at + LATE_S) - self._paused_s
 
     @contextmanager

@@ -19,6 +19,7 @@ from raftd.shared.tasks.clock import current_time
 lazy from raftd.shared.log import get_logger
 
 Piece = Literal["handler", "connection", "page", "watch", "callback", "reload", "task"]
+"""The kinds of part to which an error can be confined."""
 Run = Callable[[], Awaitable[object]]
 
 FIRST_BACKOFF_S: Final = RETRY_S
@@ -60,15 +61,15 @@ class Contained:
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         if error is None:
             return False
-        unexpected, others = _split(error)
+        unexpected, cancellations = _split(error)
         if unexpected is None:
             return False
         report(self._piece, unexpected, **self._fields)
         if self._end is not None:
             with Contained(self._piece, None, **self._fields):
                 self._end()
-        if others is not None:
-            raise others from None
+        if cancellations is not None:
+            raise cancellations from None
         return True
 
 
@@ -113,12 +114,12 @@ async def supervise(run: Run, is_fatal: Callable[[Exception], bool] | None = Non
                 await run()
                 return
             except BaseException as raised:
-                error, others = _split(raised)
+                error, cancellations = _split(raised)
                 if error is None or (is_fatal is not None and is_fatal(error)):
                     raise
                 report("task", error, task=failures.task)
-                if others is not None:
-                    raise others from None
+                if cancellations is not None:
+                    raise cancellations from None
                 failures.add(error)
             if current_time() - began_at >= STABLE_S:
                 backoff_s = FIRST_BACKOFF_S
@@ -143,7 +144,7 @@ class _Failures:
         self.last_error = type(without_groups(error)).__name__
         _failing[self] = None
 
-    def continues(self) -> bool:
+    def keeps_failing(self) -> bool:
         """True if the task has failed repeatedly, and its next failure is not overdue."""
         first, last = self._times[0], self._times[-1]
         is_repeated = len(self._times) == REPEATED_FAILURES and last - first <= REPEATED_WITHIN_S
@@ -158,7 +159,7 @@ class _Failures:
 
 def failing_tasks() -> dict[str, str]:
     """Return the tasks of this process that keep failing, each with the type of its last error."""
-    return {failures.task: failures.last_error for failures in list(_failing) if failures.continues()}
+    return {failures.task: failures.last_error for failures in list(_failing) if failures.keeps_failing()}
 
 
 def has_broken_task() -> bool:

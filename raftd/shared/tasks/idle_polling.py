@@ -25,10 +25,11 @@ class IdlePolling:
         self._runner = vars(trio)["_core"]._run.GLOBAL_RUN_CONTEXT.runner
         self._trio_epoll = select.poll()
         self._trio_epoll.register(self._runner.io_manager._epoll, select.POLLIN)
-        self._idle_s()
+        self._idle_s()  # raises AttributeError now, not later, if Trio lacks a private attribute
         self._poller = Poller.get()
 
     def serve(self) -> None:
+        """Sleep, and run the callbacks of sockets and timers, until Trio has work or is due for a turn."""
         for _ in range(ROUNDS_PER_TURN):
             idle_ms = math.ceil(self._idle_s() * 1000)
             if idle_ms > 0 and self._sleep(idle_ms):

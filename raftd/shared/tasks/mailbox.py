@@ -11,7 +11,8 @@ from raftd.shared.tasks.polling import Poller
 
 
 class _EventFd:
-    """Closed with its last reference, so that no thread can write to its number after it has been reused."""
+    """An eventfd that is closed when its last reference is dropped, so that no thread can write to its number
+    after it has been reused."""
 
     def __init__(self, number: int) -> None:
         self._number = number
@@ -28,8 +29,8 @@ class _EventFd:
 
 
 class Mailbox:
-    """It has no lock, because a signal handler or a finalizer may interrupt a caller and wait for another
-    one."""
+    """A queue of calls, with an eventfd that wakes the poller. It has no lock, because a signal handler or a
+    finalizer may interrupt one caller and then wait for another caller."""
 
     def __init__(self, poller: Poller) -> None:
         self._poller = poller

@@ -19,7 +19,7 @@ class LoopPriority:
 
     def __init__(self) -> None:
         self._is_busy = False
-        self._is_awaited = False
+        self._has_waiting_thread = False
         self._slept = threading.Condition(threading.Lock())
 
     def loop_woke(self) -> None:
@@ -27,9 +27,9 @@ class LoopPriority:
 
     def loop_sleeps(self) -> None:
         self._is_busy = False
-        if self._is_awaited:
+        if self._has_waiting_thread:
             with self._slept:
-                self._is_awaited = False
+                self._has_waiting_thread = False
                 self._slept.notify_all()
 
     def yield_until(self, deadline: float) -> None:
@@ -37,6 +37,7 @@ class LoopPriority:
         but not beyond the deadline (monotonic clock)."""
         if self._is_busy and (left_s := deadline - time.monotonic()) > 0:
             with self._slept:
-                self._is_awaited = True  # set first: either the loop sees the flag, or we see the loop sleep
+                # Set the flag first: either the loop sees it, or this thread sees the loop sleep.
+                self._has_waiting_thread = True
                 if self._is_busy:
                     self._slept.wait(min(left_s, WAIT_MAX_S))

@@ -23,33 +23,33 @@ class Timer:
         """`name` says in the log what has blocked the event loop, if `fire` takes long."""
         self._fire = fire
         self._name = name
-        self._at = math.inf
+        self._fire_at = math.inf
         self._sleeping = trio.CancelScope()
-        self._checked_at = math.inf
-        """The deadline of `_sleeping`, which is never after `_at`."""
+        self._next_check_at = math.inf
+        """The deadline of `_sleeping`, which is never after `_fire_at`."""
 
     def set(self, at: float) -> None:
         """Replace the time, which is on Trio's clock. Infinity means never."""
-        self._at = at
-        if at < self._checked_at:
-            self._checked_at = self._sleeping.deadline = at
+        self._fire_at = at
+        if at < self._next_check_at:
+            self._next_check_at = self._sleeping.deadline = at
 
     async def run(self) -> NoReturn:
         """Run until cancelled."""
         with Poller.get().at_deadlines(self._check):
             while True:
-                with trio.CancelScope(deadline=self._checked_at) as self._sleeping:
+                with trio.CancelScope(deadline=self._next_check_at) as self._sleeping:
                     await trio.sleep_forever()
                 self._check()
 
     def _check(self) -> None:
         now = current_time()
-        if now < self._checked_at:
+        if now < self._next_check_at:
             return
-        if now >= self._at:
-            self._at = math.inf
+        if now >= self._fire_at:
+            self._fire_at = math.inf
             began = perf_counter()
             self._fire()
             if (took_s := perf_counter() - began) > NOTED_S:
                 long_steps.note(self._name, took_s)
-        self._checked_at = self._sleeping.deadline = self._at
+        self._next_check_at = self._sleeping.deadline = self._fire_at

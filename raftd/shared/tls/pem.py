@@ -16,8 +16,9 @@ _BEGIN: Final = re.compile(b"-----BEGIN ([A-Z0-9 ]+)-----")
 
 
 def pem_blocks(content: bytes, kind: bytes = b"") -> list[bytes]:
-    """Return the blocks whose label ends with `kind`, in their plain form. Raises ValueError if one is
-    damaged, as in a file that is still being written, and UnicodeError if the file is not UTF-8 text."""
+    """Return the blocks whose label ends with `kind`, without the comments and stray whitespace. Raises
+    ValueError if one is damaged, as in a file that is still being written, and UnicodeError if the file is
+    not UTF-8 text."""
     # As in OpenSSL, text before BEGIN on the same line comments a block out. Revocation lists are the
     # exception, because a revocation must never be dropped silently.
     find_begin = _BEGIN.search if kind == REVOCATION_LIST else _BEGIN.fullmatch
@@ -27,7 +28,7 @@ def pem_blocks(content: bytes, kind: bytes = b"") -> list[bytes]:
         if (begin := find_begin(line)) and begin[1].endswith(kind):
             block, end = [line[begin.start() :]], b"-----END %b-----" % begin[1]
             while not block[-1].startswith(b"-----END"):
-                block.append(next(lines, b"-----END"))
+                block.append(next(lines, b"-----END"))  # at the end of the file, fail the check below
             if not block[-1].startswith(end):
                 raise ValueError(f"block {len(blocks) + 1} is truncated")
             blocks.append(b"\n".join([*block[:-1], end, b""]))

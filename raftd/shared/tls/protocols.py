@@ -11,8 +11,6 @@ TLS_1_3: Final = ssl.TLSVersion.TLSv1_3
 _VERSIONS: Final = {"TLS1.2": TLS_1_2, "TLS1.3": TLS_1_3}
 _SUITE: Final = re.compile(
     r"TLS_(?P<exchange>ECDHE_RSA|ECDHE_ECDSA|RSA)_WITH_"
-    r""
-    r""
     r"(?:AES_(?P<bits>128|256)_(?P<mode>GCM_SHA256|GCM_SHA384|CBC_SHA|CBC_SHA256)|CHACHA20_POLY1305(_SHA256)?)"
 )
 _SUITES_OF_1_3: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
@@ -22,7 +20,8 @@ _WEAK_SUITE: Final = re.compile(r"TLS_(ECDHE_RSA|ECDHE_ECDSA|RSA)_WITH_(RC4_128|
 
 
 class Protocols(NamedTuple):
-    """`ciphers` are OpenSSL's names of the suites for TLS 1.2; empty for Python's defaults."""
+    """The allowed versions and suites. `ciphers` are OpenSSL's names of the suites for TLS 1.2; empty for
+    Python's defaults."""
 
     oldest: ssl.TLSVersion = TLS_1_2
     newest: ssl.TLSVersion = TLS_1_3

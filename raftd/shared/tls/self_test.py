@@ -41,6 +41,7 @@ def _handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> list[ssl.SSLEr
     """Return the error of each side."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = client.wrap_bio(to_client, to_server), server.wrap_bio(to_server, to_client, server_side=True)
+    # The client and the server take turns. SSLWantReadError marks a side that has not finished.
     errors: list[ssl.SSLError | None] = [ssl.SSLWantReadError(), ssl.SSLWantReadError()]
     for number in (0, 1) * FLIGHTS_MAX:
         if isinstance(errors[number], ssl.SSLWantReadError):

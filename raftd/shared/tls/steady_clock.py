@@ -19,6 +19,9 @@ JUMP_ACCEPTED_S: Final = 3600.0
 
 
 class SteadyWallClock:
+    """Computes the time of day as the boot time plus the time since the boot. A jump of the system clock
+    shows as a change of the boot time, which is adopted only once it has lasted."""
+
     def __init__(self) -> None:
         self._booted_s = _booted_s()
         self._jumped_at_s: float | None = None

@@ -10,7 +10,8 @@ from raftd.shared.transport.sockets import Socket
 
 
 class Output:
-    """`count_unsent` is told of each change in the bytes that wait for the other side."""
+    """Writes one connection's frames to its socket. `count_unsent` is told of each change in the bytes that
+    wait for the other side."""
 
     def __init__(
         self, http2: Connection[Any], connected: Socket, count_unsent: Callable[[int], None] = lambda _: None
@@ -21,9 +22,10 @@ class Output:
         self._socket = connected
         self._poller = Poller.get()
         self._left_bytes = 0
+        """The bytes of frames that the last write left for later, because they exceeded MAX_WRITE_BYTES."""
         self.sent_bytes = 0
         """The total sent so far."""
-        self._is_last = False
+        self._ends_after_output = False
         self._will_send = False
         """True if a call of `send` is already scheduled."""
 
@@ -57,12 +59,12 @@ class Output:
         self._left_bytes = self._http2.outgoing.framed_bytes
         if self._left_bytes:
             self._socket.request_writable()
-        elif self._is_last:
+        elif self._ends_after_output:
             self._socket.end_sending()
 
     def end(self) -> None:
         """Send all pending output, then shut down the sending side."""
-        self._is_last = True
+        self._ends_after_output = True
         self.send()
 
     def close(self) -> None:

@@ -73,7 +73,7 @@ SERVES_ALL = {
     "raftd.services.unary_gets.UnaryGets._finish",
     "raftd.services.unary_gets.UnaryGets._execute_serializable",
     "raftd.services.unary_gets.UnaryGets._end_round",
-    "raftd.serving.frontend.unary_reads.ReadBatches._release",
+    "raftd.serving.frontend.unary_reads.ReadBatches._send_when_allowed",
     "raftd.serving.frontend.unary_reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.
     "raftd.serving.frontend.keepalive_stream.KeepAliveStream._on_ended",

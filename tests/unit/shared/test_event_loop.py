@@ -266,7 +266,7 @@ async def test_a_background_thread_waits_until_the_loop_sleeps(monkeypatch):
     priority, call_on_trio, resumed = event_loop.priority(), event_loop.call_from_thread(), trio.Event()
     thread = threading.Thread(target=lambda: (priority.yield_until(math.inf), call_on_trio(resumed.set)))
     thread.start()
-    while thread.is_alive() and not priority._is_awaited:
+    while thread.is_alive() and not priority._has_waiting_thread:
         pass  # the loop is busy
     assert thread.is_alive()
     await resumed.wait()
@@ -277,11 +277,11 @@ def test_a_loop_that_never_sleeps_cannot_starve_a_background_thread():
     priority = LoopPriority()
     priority.loop_woke()
     priority.yield_until(math.inf)
-    assert priority._is_awaited
+    assert priority._has_waiting_thread
     priority.loop_sleeps()
     priority.loop_woke()
     priority.yield_until(0.0)
-    assert not priority._is_awaited, "after its deadline, the thread does not wait at all"
+    assert not priority._has_waiting_thread, "after its deadline, the thread does not wait at all"
 
 
 DAEMON = """

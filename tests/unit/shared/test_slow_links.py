@@ -36,7 +36,7 @@ async def test_a_dns_lookup_does_not_use_up_the_time_for_connecting(nursery, mon
             mock_clock.jump(5 * options.CONNECT_S)
             return await super().getaddrinfo(*arguments)
 
-    monkeypatch.setattr(addresses, "_logged", set())
+    monkeypatch.setattr(addresses, "_logged_hosts", set())
     trio.socket.set_custom_hostname_resolver(Resolver(0, "127.0.0.2", "127.0.0.1"))
     with structlog.testing.capture_logs() as log:
         async with channel.connect(f"slow.test:{port}", options=options.LINK_OPTIONS) as link:

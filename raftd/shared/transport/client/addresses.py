@@ -23,7 +23,7 @@ SLOW_DNS_S: Final = 0.9
 NEXT_ADDRESS_S: Final = 0.25
 """If a name has several addresses, the next one is tried too after this time."""
 
-_logged: Final[set[str]] = set()
+_logged_hosts: Final[set[str]] = set()
 
 
 async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
@@ -52,8 +52,8 @@ def _host_of(sockaddr: tuple[object, ...]) -> str:
 
 def _log_slow_lookup(host: str, took_s: float) -> None:
     """Warn once for each name."""
-    if host not in _logged and len(_logged) < CACHE_ENTRIES:
-        _logged.add(host)
+    if host not in _logged_hosts and len(_logged_hosts) < CACHE_ENTRIES:
+        _logged_hosts.add(host)
 
         event = (
             "a DNS lookup was slow, which delays each connection: check the name servers in /etc/resolv.conf"

@@ -38,6 +38,7 @@ async def probe_path(
 ) -> PathFault.ValueType:
     """Return what is wrong with the path of a new channel; `NO_FAULT` is false. A refusal of the call counts
     as an answer."""
+    # `fault` always holds what to report if the next step fails or times out.
     fault = table_pb2.NO_CONNECTION
     with Timeout(timeout_s), suppress(Status, OSError):
         async with dialled as channel:

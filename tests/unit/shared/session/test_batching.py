@@ -34,7 +34,7 @@ async def messages(returning, calls, gap_s):
         nursery.start_soon(pipeline.drive, ours)
         nursery.start_soon(record)
         await wait_all_tasks_blocked()
-        pipeline.batching._returning, began = returning, trio.current_time()
+        pipeline.batching._returning_callers, began = returning, trio.current_time()
         for _ in range(calls):
             session.begin(Kind.PUT, b"", math.inf, lambda result: None)
             await trio.sleep(gap_s)
@@ -60,7 +60,7 @@ async def test_callers_that_have_not_returned_are_not_waited_for_later(autojump_
         await theirs.receive_all()
         await theirs.send(encode_reply([Result(7, 1)]))
         await trio.sleep(2 * SERVER_LIMITS.hold_max_s)
-        pipeline.batching._returning, began = 40, trio.current_time()
+        pipeline.batching._returning_callers, began = 40, trio.current_time()
         session.begin(Kind.PUT, b"", math.inf, lambda result: None)
         await theirs.receive_all()
         assert trio.current_time() == began
