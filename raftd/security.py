@@ -52,8 +52,8 @@ class Security(DaemonCertificates):
             configuration.peer_allowed_hostnames,
             checks_address=not configuration.peer_skips_address_check,
         )
-        is_named = self._peer is not None and self._peer.material.identity is not None
-        if is_named and (rules.common_names or rules.hostnames):
+        has_raftd_identity = self._peer is not None and self._peer.material.identity is not None
+        if has_raftd_identity and (rules.common_names or rules.hostnames):
             raise CertificateRefused(
                 f"{configuration.peer_cert_file} has a raftd identity, which determines who may connect; "
                 "remove --peer-cert-allowed-cn and --peer-cert-allowed-hostname"

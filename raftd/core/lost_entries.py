@@ -5,7 +5,7 @@ Raft assumes that a disk keeps what was acknowledged. A disk restored from an ol
 image, does not. The leader knows which acknowledgements it has counted, and broadcasts them so that later
 leaders know too.
 
-The known log ends are kept only in memory, so they are lost if all members stop.
+These positions are kept only in memory, so they are lost if all members stop.
 """
 
 from collections.abc import Iterable
@@ -23,7 +23,8 @@ class KnownLogs:
         """(term, index) pairs, which compare as logs do (§5.4.1)."""
 
     def note(self, node_id: int, index: int, term: int) -> bool:
-        """Record that a member has a committed entry. Return True if its known end advanced."""
+        """Record that a member has a committed entry. Return True if its log was not known to reach that
+        far."""
         end = term, index
         has_advanced = end > self._ends.get(node_id, (0, 0))
         if has_advanced:

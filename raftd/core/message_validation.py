@@ -54,6 +54,8 @@ def _is_valid_append(message: AppendEntries) -> bool:
 
 
 def _is_position(index: int, term: int, message_term: int) -> bool:
+    """True if a log can have an entry of `term` at `index`. Index 0 and term 0 occur only together, and mean
+    "before the log"."""
     return _is_index(index) and 0 <= term <= message_term and (index == 0) == (term == 0)
 
 

@@ -4,7 +4,7 @@ Terms, fields and rules follow the Raft paper (Figure 2) and the thesis (§6.4 r
 leadership transfer). Heartbeats are separate from AppendEntries, so that they never queue behind entries.
 `raftd.peers.codec` serializes the messages.
 
-Messages are tuples, because these are built and packed in C. Messages of different types are never compared.
+Messages are tuples, because tuples are built and packed in C. Messages of different types are never compared.
 Node ids are non-zero unsigned 64-bit integers. Terms and indexes start at 1; 0 means "before the log".
 """
 
@@ -67,7 +67,8 @@ class AppendEntries(NamedTuple):
 
 class AppendEntriesReply(NamedTuple):
     """On success, the sender's log is durable and matches the leader's up to `match_index`, unless a newer
-    leader has replaced some of these entries since. Those can never be committed by that leader.
+    leader has replaced some of these entries since. The leader that gets this reply can never commit the
+    replaced entries.
 
     On rejection, `rejected_index` is the append's prev_log_index, and `conflict_index` and `conflict_term`
     say where to probe next (§5.3: the first index of the conflicting term; term 0 if the follower's log is

@@ -14,7 +14,7 @@ class Proposed:
 @dataclass(frozen=True, slots=True)
 class ChangeInProgress:
     """Rejected: a leader may change the membership only after the previous change and an entry of its own
-    term are committed (thesis §4.1, and its correction: ongaro-bug)."""
+    term are committed (thesis §4.1, and Ongaro's later correction of it)."""
 
 
 @dataclass(frozen=True, slots=True)

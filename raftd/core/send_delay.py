@@ -4,7 +4,8 @@ Each append costs a follower a turn, a sync and a reply, whatever its size. So a
 the followers whose acknowledgements committed the previous entry; the others get it a few ticks later, in a
 batch. EPaxos calls sending only to a quorum "thrifty" (Moraru et al., SOSP 2013). In EPaxos a lost message
 costs a timeout; here it costs at most those few ticks. From time to time an entry goes to all followers at
-once, in a *race* that finds the fastest ones.
+once, in a *race* that finds the fastest ones. An *interval* is the time during which entries are collected
+into one batch.
 """
 
 from collections.abc import Sequence
@@ -58,9 +59,10 @@ class SendDelay:
     def on_committed(self, index: int, holders: Sequence[int], needed: int) -> None:
         """Record that entry `index` is committed. `holders` are the followers that have it, and the quorum
         required `needed` of them."""
+        # An entry from before the last race says nothing about who has won that race.
         if index >= self._race_index:
-            proven = [peer for peer in self._relied_on or () if peer in holders]
-            self._relied_on = (proven + [peer for peer in holders if peer not in proven])[:needed]
+            still_fast = [peer for peer in self._relied_on or () if peer in holders]
+            self._relied_on = (still_fast + [peer for peer in holders if peer not in still_fast])[:needed]
 
     def may_delay(self, follower: int, next_index: int, now: int) -> bool:
         """True if this follower's entries from `next_index` on may be delayed."""

@@ -39,12 +39,14 @@ class CompactionSteps:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._wakeup = trio.Event()
+        self._has_work = trio.Event()
         self._has_become_due = trio.Event()
         self._awaits_pruning = False
-        self._slots = trio.Semaphore(MAX_CONCURRENT_COMPACTION_STEPS)
+        """True while the cluster still needs an ENABLE_PRUNING command."""
+        self._step_slots = trio.Semaphore(MAX_CONCURRENT_COMPACTION_STEPS)
         self._debt_bytes = 0.0
         self._last_removed_bytes = 0
+        """The bytes that the steps of the last entry with any steps have removed."""
         self._written_at = -math.inf
         node.follow(self._on_applied)
 
@@ -67,7 +69,7 @@ class CompactionSteps:
         # Each election appends an entry, so this runs even in an idle cluster.
         self._awaits_pruning = applied.awaits_pruning
         if applied.compaction_pending or self._awaits_pruning:
-            self._wakeup.set()
+            self._has_work.set()
 
     def _update_debt(self, applied: Applied) -> None:
         if applied.new_versions is None:  # too many to measure, so the steps could fall behind unnoticed
@@ -85,7 +87,7 @@ class CompactionSteps:
     def _is_step_due(self) -> bool:
         """True if writes have paused, or if the debt covers the steps in flight and one more. Each step is
         assumed to remove as much as the last one did."""
-        in_flight = MAX_CONCURRENT_COMPACTION_STEPS - self._slots.value
+        in_flight = MAX_CONCURRENT_COMPACTION_STEPS - self._step_slots.value
         is_idle = current_time() >= self._written_at + IDLE_S
         return is_idle or self._debt_bytes >= (in_flight + 1) * self._last_removed_bytes
 
@@ -94,18 +96,18 @@ class CompactionSteps:
         while True:
             changed = self._node.soft_state_changed
             if self._node.is_leader:
-                self._wakeup.set()
+                self._has_work.set()
             await changed.wait()
 
     async def _remove_old_versions(self) -> None:
         """Propose steps one by one, so that writes get their turn between them."""
         node = self._node
         while True:
-            await self._wakeup.wait()
-            self._wakeup = trio.Event()
+            await self._has_work.wait()
+            self._has_work = trio.Event()
             async with trio.open_nursery() as steps:
                 while node.is_leader and (node.tables.compaction_pending or self._awaits_pruning):
-                    await self._slots.acquire()
+                    await self._step_slots.acquire()
                     await node.reserve.wait_for_space()
                     steps.start_soon(self._propose_step, has_ended := trio.Event())
                     await self._pause_after(has_ended)
@@ -135,7 +137,7 @@ class CompactionSteps:
             if not isinstance(answer, Refusal) and answer.code != errors.OK:
                 await trio.sleep(HOUSEKEEPING_S)  # back off
         finally:
-            self._slots.release()
+            self._step_slots.release()
         has_ended.set()
         if self._is_step_due:
             self._has_become_due.set()

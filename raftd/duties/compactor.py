@@ -38,7 +38,8 @@ def has_old_versions(node: Node, store: Store, space: Space) -> bool:
 
 
 class Compactor:
-    """Runs on every node, so that a new leader can take over; only the leader proposes."""
+    """Proposes automatic compactions. It runs on every node, so that a new leader can take over; only the
+    leader proposes."""
 
     def __init__(self, node: Node, retention: Retention | None, file: RetentionFile | None = None) -> None:
         self._file = file
@@ -46,7 +47,9 @@ class Compactor:
         self._retention = retention
         self._steps = CompactionSteps(node)
         self._halving = trio.Lock()
-        self._halved_at = 0
+        """Held while `compact_oldest` compacts the older half of the history."""
+        self._halving_revision = 0
+        """The revision that `compact_oldest` chose last."""
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -76,7 +79,7 @@ class Compactor:
         if self._halving.locked() or compacted_revision != tables.compacted_revision:
             return
         async with self._halving:
-            self._halved_at = revision = (max(compacted_revision, 0) + self._node.revision + 1) // 2
+            self._halving_revision = revision = (max(compacted_revision, 0) + self._node.revision + 1) // 2
             if revision > compacted_revision and await self._compact(revision):
                 self.hurry()
                 log.warning(
@@ -95,7 +98,7 @@ class Compactor:
         there first."""
         node = self._node
         return revision == node.tables.compacted_revision and (
-            revision == self._halved_at or node.gates.lacks_space
+            revision == self._halving_revision or node.gates.lacks_space
         )
 
     async def _compact(self, revision: int) -> bool:

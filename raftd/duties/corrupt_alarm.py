@@ -44,7 +44,7 @@ class CorruptAlarm:
             if verdict == AGREES:
                 self._marker_file.unlink(missing_ok=True)
             elif self.has_diverged:
-                return
+                return  # keep the stronger verdict: only AGREES replaces a divergence
             else:
                 with self._marker_file.open("w") as mark:
                     print(_MARKS[verdict, has_diverged], file=mark, flush=True)

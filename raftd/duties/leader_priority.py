@@ -60,7 +60,8 @@ class Health:
 
 
 class LeaderPriority:
-    """`priority` is this member's own."""
+    """Tracks the members' health and, on the leader, hands over to a better member. `priority` is this
+    member's own."""
 
     def __init__(self, node: Node, links: PeerLinks, priority: int, election_timeout_ms: int) -> None:
         self._node = node
@@ -71,6 +72,7 @@ class LeaderPriority:
         self._leader = 0
         """The last known leader."""
         self._led_term = 0
+        """The term in which this node led at the last check; 0 if it did not lead."""
         self._commit_index = 0
         """The commit index at the last check."""
 
@@ -93,8 +95,11 @@ class LeaderPriority:
         ready = {
             candidate: priorities[candidate] for candidate in self._caught_up() if candidate in priorities
         }
-        is_choice = len(set(ready.values())) > 1 or self._node.health.conditions().keys() & priorities.keys()
-        return max(ready, key=ready.__getitem__) if ready and is_choice else None
+        # The choice matters only if the candidates differ in priority, or if some member is sick.
+        does_choice_matter = (
+            len(set(ready.values())) > 1 or self._node.health.conditions().keys() & priorities.keys()
+        )
+        return max(ready, key=ready.__getitem__) if ready and does_choice_matter else None
 
     def _caught_up(self) -> list[int]:
         """Return the healthy voters that are in contact with this leader, and have all entries that were
@@ -120,6 +125,7 @@ class LeaderPriority:
         self._commit_index = node.commit_index
         former, self._leader = self._leader, node.soft_state.leader or self._leader
         priorities = self._links.priorities() | {node.node_id: self._priority}
+        # If leadership has moved to a lower priority, the former leader must have failed.
         is_demoted = priorities.get(former, 0) > priorities.get(self._leader, 0)
         self._health = {member: self._health.get(member) or Health() for member in connected}
         for member, health in self._health.items():

@@ -4,6 +4,9 @@ The caller passes in cluster time in milliseconds, which does not advance while 
 only updates the lease's deadline. The heap keeps the old deadline, and the lease is reinserted when the old
 deadline is reached. So a hundred thousand idle leases cost nothing, and a renewal costs one dictionary
 lookup. `raftd.duties.leases` keeps a countdown while its node is the leader.
+
+A lease is *long* if its TTL exceeds SHORT_TTL_MAX_S. The leader records the renewals of long leases in the
+log, in *checkpoints*, so that an election does not give them their full TTL again.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,7 +22,8 @@ RENEWAL_WINDOW_MS: Final = 30_000
 renewals within that window need not be recorded."""
 
 _Timer = tuple[int, int, int]
-"""A deadline, a lease's id, and its `Lease.grant`."""
+"""A deadline, a lease's id, and its `Lease.grant`: the number that tells apart successive leases with the
+same id."""
 
 
 class _Countdown:
@@ -104,7 +108,7 @@ class LeaseCountdown:
                 self._heap.on_cancelled()
         elif known is None or known.lease.grant < lease.grant:
             self._long_leases += lease.is_long - (known is not None and known.lease.is_long)
-            deadline_ms = now_ms + _ms(lease)
+            deadline_ms = now_ms + _ttl_ms(lease)
             self._countdowns[lease.id] = _Countdown(lease, deadline_ms)
             self._heap.push((deadline_ms, lease.id, lease.grant))
 
@@ -113,7 +117,7 @@ class LeaseCountdown:
         countdown = self._countdowns.get(lease_id)
         if countdown is None or countdown.is_expired:
             return 0
-        countdown.deadline_ms = max(countdown.deadline_ms, now_ms + _ms(countdown.lease))
+        countdown.deadline_ms = max(countdown.deadline_ms, now_ms + _ttl_ms(countdown.lease))
         return countdown.lease.ttl_s
 
     def unrecorded(self, lease_ids: Iterable[int], now_ms: int) -> list[int]:
@@ -180,5 +184,5 @@ def _is_active(countdowns: dict[int, _Countdown], timer: _Timer) -> bool:
     return lease_id in countdowns and countdowns[lease_id].lease.grant == grant
 
 
-def _ms(lease: Lease) -> int:
+def _ttl_ms(lease: Lease) -> int:
     return lease.ttl_s * 1000

@@ -48,14 +48,15 @@ class KeepPeriod:
         self.interval_s = max(min(period_s, HOUR_S) / SAMPLES_PER_PERIOD, SAMPLE_MIN_S)
         self._period_s = period_s
         self._samples: deque[tuple[float, int]] = deque()
-        self._reached = 0
+        self._expired_revision = 0
+        """The newest sampled revision that is at least one period old."""
 
     def target(self, now_s: float, revision: int) -> int:
         self._samples.append((now_s, revision))
         # Allow for a timer that fires early because of float rounding.
         while self._samples and self._samples[0][0] <= now_s - self._period_s + 1e-6:
-            _, self._reached = self._samples.popleft()
-        return self._reached
+            _, self._expired_revision = self._samples.popleft()
+        return self._expired_revision
 
     def ages(self, now_s: float) -> list[tuple[float, int]]:
         """Return a thinned-out list of the samples for `resume`, oldest first, as (age in seconds,

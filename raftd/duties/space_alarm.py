@@ -60,15 +60,19 @@ class SpaceAlarm:
         self._tolerated_bytes = 0
         """The size of the data when an operator cleared the alarm. The alarm is raised again only if the data
         grows beyond it."""
-        self._held_until = -math.inf
-        self._is_held = False
+        self._stays_raised_until = -math.inf
+        """An alarm for the quota is not cleared before this time (see QUOTA_ALARM_MIN_S)."""
+        self._stays_raised = False
         self._lacking_since = 0.0
+        """The time of the update that first found space lacking."""
         self._is_raised_manually = False
         self._lacks_space = False
 
     @property
     def is_raised(self) -> bool:
-        return self._is_raised_manually or self._is_held or (self._lacks_space and not self.is_reclaiming)
+        return (
+            self._is_raised_manually or self._stays_raised or (self._lacks_space and not self.is_reclaiming)
+        )
 
     def update(
         self, space: Space, now: float = 0.0, *, can_compact: bool = False, is_dispensable: bool = False
@@ -92,15 +96,15 @@ class SpaceAlarm:
         may_help = can_compact and not was_raised and space.free_bytes >= _spare_disk_bytes(space)
         self.is_reclaiming = self._lacks_space and may_help and now < self._lacking_since + WRITE_STALL_S
         if is_over_quota and not (was_raised or self.is_reclaiming):
-            self._held_until = now + QUOTA_ALARM_MIN_S
-        self._is_held = now < self._held_until
+            self._stays_raised_until = now + QUOTA_ALARM_MIN_S
+        self._stays_raised = now < self._stays_raised_until
 
     def write_refused(self, space: Space, now: float) -> None:
         """Raise the alarm because a write did not fit into the quota, unless there is still ample room for
         smaller writes."""
         if space.used_bytes > SPACE_REGAINED_SHARE * self.quota_bytes:
             self._lacks_space, self.is_reclaiming = True, False
-            self._tolerated_bytes, self._held_until = 0, now + QUOTA_ALARM_MIN_S
+            self._tolerated_bytes, self._stays_raised_until = 0, now + QUOTA_ALARM_MIN_S
 
     def headroom_bytes(self, space: Space) -> int:
         """Return how much the data can grow before the alarm is raised; negative if it is already too
@@ -149,8 +153,8 @@ class SpaceAlarm:
         if the disk is still full, or if the data has grown beyond the quota."""
         self._is_raised_manually = raised
         if not raised:
-            self._lacks_space = self.is_reclaiming = self._is_held = False
-            self._tolerated_bytes, self._held_until = self.used_bytes, -math.inf
+            self._lacks_space = self.is_reclaiming = self._stays_raised = False
+            self._tolerated_bytes, self._stays_raised_until = self.used_bytes, -math.inf
 
 
 def is_exhausted(space: Space) -> bool:

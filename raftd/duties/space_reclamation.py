@@ -33,7 +33,8 @@ RENEW_TURN_S: Final = config.DEFRAGMENT_TURN_S / 4
 ASK_TIMEOUT_S: Final = 2 * ATTEMPT_S
 """The timeout of a request to the leader."""
 PHYSICAL_WAIT_S: Final = 3600.0
-"""How long a physical compaction waits if its caller has set no deadline."""
+"""How long a compaction with `physical` set waits for the old versions to be removed, if its caller has set
+no deadline."""
 
 
 def is_fragmented(space: Space) -> bool:
@@ -42,8 +43,9 @@ def is_fragmented(space: Space) -> bool:
 
 
 class SpaceReclamation:
-    """`compacts` is False if a retention is configured, which then alone decides what is compacted. A member
-    defragments once it has been fragmented for `defragment_after_s`; 0 means never."""
+    """One member's part in reclaiming space. `compacts` is False if a retention is configured, which then
+    alone decides what is compacted. A member defragments once it has been fragmented for
+    `defragment_after_s`; 0 means never."""
 
     def __init__(
         self,
@@ -109,15 +111,15 @@ class SpaceReclamation:
 
     async def _compact_when_short(self) -> None:
         tables = self._node.tables
-        measured_at, least_bytes = tables.compacted_revision, 0
+        measured_compaction, least_bytes = tables.compacted_revision, 0
         while True:
             compacted, is_pending = tables.compacted_revision, tables.compaction_pending
-            is_fresh = compacted != measured_at and not is_pending
-            if is_fresh:
+            has_just_compacted = compacted != measured_compaction and not is_pending
+            if has_just_compacted:
                 await flush_tables(self._node)
             space = await trio.to_thread.run_sync(self._store.space)
-            if is_fresh:
-                measured_at, least_bytes = compacted, space.used_bytes
+            if has_just_compacted:
+                measured_compaction, least_bytes = compacted, space.used_bytes
             least_bytes = min(least_bytes, space.used_bytes)
             is_needed = self._compacts and self._alarm.needs_compaction(space, least_bytes)
             if is_pending:
@@ -128,17 +130,17 @@ class SpaceReclamation:
             await trio.sleep(self._alarm.check_after_s(space))
 
     async def _defragment_when_fragmented(self) -> None:
-        since = math.inf
+        fragmented_since = math.inf
         while True:
             await trio.sleep(min(SLOW_INTERVAL_S, self._defragment_after_s))
             space, now = await trio.to_thread.run_sync(self._store.space), current_time()
-            since = min(since, now) if is_fragmented(space) else math.inf
-            if now >= since + self._defragment_after_s and await self._has_turn():
-                since = math.inf
+            fragmented_since = min(fragmented_since, now) if is_fragmented(space) else math.inf
+            if now >= fragmented_since + self._defragment_after_s and await self._request_turn():
+                fragmented_since = math.inf
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._keep_turn)
                     try:
-                        await self._defragmenter.defragment(self._has_turn)
+                        await self._defragmenter.defragment(self._request_turn)
                     except (Status, OSError) as failed:
                         log.warning(
                             "defragmentation is postponed", reason=getattr(failed, "text", str(failed))
@@ -148,9 +150,9 @@ class SpaceReclamation:
     async def _keep_turn(self) -> None:
         while True:
             await trio.sleep(RENEW_TURN_S)
-            await self._has_turn()
+            await self._request_turn()
 
-    async def _has_turn(self) -> bool:
+    async def _request_turn(self) -> bool:
         return (await self._ask(ReclaimRequest(defragment=True))).may_defragment
 
     async def _ask(self, request: ReclaimRequest) -> ReclaimReply:

@@ -27,6 +27,7 @@ def advised_timers_ms(round_trip_s: float, sync_s: float, election_timeout_ms: i
     if max(ROUND_TRIPS_MIN * round_trip_s, sync_s) * 1000 <= election_timeout_ms:
         return None
     timeout_s = max(ROUND_TRIPS_ADVISED * round_trip_s, SYNCS_ADVISED * sync_s)
+    # Round up to 100 ms. The heartbeat interval is a tenth of the timeout, and at least 50 ms.
     timeout_ms = 100 * math.ceil(timeout_s * 10)
     return max(50, timeout_ms // 10), timeout_ms
 
@@ -43,7 +44,7 @@ def slow_sync_s(syncs: Histogram, before: list[int]) -> float:
 
 
 class TimerAdvice:
-    """`syncs` are the durations of the log's writes."""
+    """Checks the timers periodically. `syncs` are the durations of the log's writes."""
 
     def __init__(self, links: PeerLinks, syncs: Histogram, election_timeout_ms: int) -> None:
         self._links = links

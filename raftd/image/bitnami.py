@@ -32,29 +32,31 @@ def without_file_keys(environ: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environ.items() if not name.startswith(f"{ETCD.file_prefix}_")}
 
 
-def check_restrictions(node: NodeConfiguration, plain: NodeConfiguration) -> None:
+def check_restrictions(node: NodeConfiguration, without_file: NodeConfiguration) -> None:
     """Raise ConfigurationError if the mere presence of `CONFIGURATION_FILE` causes a restriction to be
-    ignored. `plain` is the configuration without that file."""
-    lifted = [
+    ignored. `without_file` is the configuration without that file."""
+    ignored_restrictions = [
         setting.name
-        for flag, setting in plain.given.items()
+        for flag, setting in without_file.given.items()
         if flag in ETCD.restrictions and flag not in node.given
         # Unlike the other flags, --enable-grpc-gateway is a restriction when it is off.
         if (setting.value.lower() in SWITCHED_OFF) == (flag == "enable-grpc-gateway")
     ]
-    _refuse_to_ignore(lifted)
+    _refuse_to_ignore(ignored_restrictions)
 
 
-def check_members(node: NodeConfiguration, plain: NodeConfiguration) -> None:
+def check_members(node: NodeConfiguration, without_file: NodeConfiguration) -> None:
     """Raise ConfigurationError if a node without data would bootstrap a cluster of its own merely because
-    `CONFIGURATION_FILE` is there. `plain` is the configuration without that file."""
-    if len(node.members) <= 1 and (len(plain.members) > 1 or plain.initial_cluster_state == "existing"):
+    `CONFIGURATION_FILE` is there. `without_file` is the configuration without that file."""
+    if len(node.members) <= 1 and (
+        len(without_file.members) > 1 or without_file.initial_cluster_state == "existing"
+    ):
         flags = ("initial-cluster", "initial-cluster-state")
         _refuse_to_ignore(
             [
-                plain.given[flag].name
+                without_file.given[flag].name
                 for flag in flags
-                if flag in plain.given and plain.given[flag] != node.given.get(flag)
+                if flag in without_file.given and without_file.given[flag] != node.given.get(flag)
             ]
         )
 

@@ -41,6 +41,9 @@ calls to finish."""
 
 
 class ClientPorts:
+    """Opens the client ports, and reopens them in the other mode whenever the node begins or ceases to refuse
+    clients."""
+
     def __init__(self, core: Core, services: Services, security: Security) -> None:
         self._core = core
         self._services = services
@@ -58,6 +61,7 @@ class ClientPorts:
             async with trio.open_nursery() as serving:
                 gateway = await self._open(serving, monitoring, refuses_clients=refuses_clients)
                 task_status.started()
+                # Trio accepts only one call of `started`.
                 task_status = trio.TASK_STATUS_IGNORED
                 try:
                     while node.refuses_clients == refuses_clients:
@@ -97,7 +101,7 @@ class ClientPorts:
             (security.clients, [url for url in served if url not in plaintext]),
             (security.plaintext_clients, plaintext),
         ):
-            drained = partial(
+            serve_urls = partial(
                 serve,
                 application=application,
                 guard=guard,
@@ -110,7 +114,7 @@ class ClientPorts:
                 why_closed=self._why_closed,
             )
             if urls:
-                await serving.start(drained, [address_of(url) for url in urls], services)
+                await serving.start(serve_urls, [address_of(url) for url in urls], services)
         if not refuses_clients:
             log.info("serving", name=configuration.name, clients=[address_of(url) for url in served])
         return gateway

@@ -31,7 +31,8 @@ from raftd.store.store import BOOTSTRAP_INDEX
 log = get_logger()
 
 LISTEN_S: Final = 3 * CHECK_S
-"""How long a new lone node listens for former peers. Members redial a peer after CHECK_S at most."""
+"""How long a new *lone* node, one whose cluster has never had another member, listens for former peers.
+Members redial a peer after CHECK_S at most."""
 
 
 class FormerCluster:
@@ -41,7 +42,7 @@ class FormerCluster:
     def __init__(self, core: Core, recovery: Recovery | None) -> None:
         self._core = core
         self._recovery = recovery
-        self._has_stopped = trio.Event()
+        self._has_stopped_serving = trio.Event()
         self._has_leader_since = math.inf
         is_new = core.node.tables.applied_index <= BOOTSTRAP_INDEX
         self._bootstrapped_at = current_time() if is_new else -math.inf
@@ -56,11 +57,11 @@ class FormerCluster:
         is_new = node.tables.applied_index <= BOOTSTRAP_INDEX or node.revision <= 1
         if self._is_lone and is_new and _has_network_address(self._core.configuration):
             with trio.move_on_after(LISTEN_S):
-                await self._has_stopped.wait()
+                await self._has_stopped_serving.wait()
 
     async def run(self) -> None:
         """Write the marker file once this node has stopped serving."""
-        await self._has_stopped.wait()
+        await self._has_stopped_serving.wait()
         await trio.to_thread.run_sync(mark_directory, self._core.store.files, EXPECTED_ELSEWHERE_FILE)
 
     @property
@@ -83,7 +84,7 @@ class FormerCluster:
 
     def _answer(self, cluster_id: int, expected: Expectation | None) -> bool:
         """Act on a call from another cluster. Return True if the caller must stop."""
-        if self._has_stopped.is_set():
+        if self._has_stopped_serving.is_set():
             return False
         answer = answer_to_caller(self._conflict(cluster_id, expected))
         if answer is Answer.STOP_SERVING:
@@ -97,9 +98,9 @@ class FormerCluster:
             self._core.configuration,
             expected or Expectation(),
         )
-        was_serving = current_time() - expectation.leader_age_s < self._bootstrapped_at
+        was_caller_serving = current_time() - expectation.leader_age_s < self._bootstrapped_at
         may_be_leftover = configuration.restore is not None and may_be_left_over(configuration, expectation)
-        is_from_caller = any(ancestor.parent == cluster_id for ancestor in self._core.lineage.ancestors)
+        descends_from_caller = any(ancestor.parent == cluster_id for ancestor in self._core.lineage.ancestors)
         return Conflict(
             member_ran_here=None if expected is None else _is_expected(configuration, expectation),
             caller_has_leader=expectation.has_leader,
@@ -107,7 +108,7 @@ class FormerCluster:
             # Until the node is settled, writes may be only in the log.
             is_empty=node.is_settled and node.revision <= 1,
             is_recovered=self._recovery is not None,
-            has_replaced_caller=is_from_caller and not was_serving and not may_be_leftover,
+            has_replaced_caller=descends_from_caller and not was_caller_serving and not may_be_leftover,
         )
 
     def _stop_serving(self) -> None:
@@ -119,10 +120,11 @@ class FormerCluster:
             "reference",
         )
         self._core.node.is_expected_elsewhere = True
-        self._has_stopped.set()
+        self._has_stopped_serving.set()
 
 
 def _is_expected(configuration: NodeConfiguration, expected: Expectation) -> bool:
+    """True if this node is the member that the caller expects, judging by its client URLs or its name."""
     shared = set(expected.client_urls) & set(configuration.client_urls)
     # A loopback URL identifies a node only among those of one machine.
     if _has_network_url(shared) or (shared and not _has_network_address(configuration)):

@@ -23,6 +23,7 @@ def refuse_overlooked_data(configuration: NodeConfiguration) -> None:
     if os.path.realpath(named) == os.path.realpath(in_use):
         return
     log.warning("an option has no effect", option=setting, reason=f"{given.name} {in_use} overrides {named}")
+    # If a flag overrides the file's name too, the file describes another node, whose data is not this node's.
     is_another_nodes_file = name and name.overrides and name.overrides.value != name.value
     with refused_on_error(in_use):
         if is_another_nodes_file or _has_data(in_use):

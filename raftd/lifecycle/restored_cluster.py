@@ -122,6 +122,7 @@ def with_restored_address(configuration: NodeConfiguration, directory: Path) -> 
 def _with_members(
     configuration: NodeConfiguration, members: tuple[tuple[str, str], ...], directory: Path
 ) -> NodeConfiguration:
+    # `members` has one pair for each URL, so a member may appear in it several times.
     if len(dict(members)) == 1:  # nobody dials a lone member, so its flags may name it differently
         own = tuple((configuration.name, url) for url in configuration.peer_urls)
         return replace(

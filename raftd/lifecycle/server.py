@@ -118,12 +118,14 @@ class Server:
     @property
     def has_obsolete_data(self) -> bool:
         """True if this member was removed by a cluster that has all of its committed writes."""
-        is_proof = not self.core.links.is_left_out and self.membership.cluster.payload_format >= FORKS_LEVEL
-        return self.node.is_removed and is_proof
+        cluster_has_all_writes = (
+            not self.core.links.is_left_out and self.membership.cluster.payload_format >= FORKS_LEVEL
+        )
+        return self.node.is_removed and cluster_has_all_writes
 
     async def _answer_removal(self) -> None:
-        """Wait until the reply to this member's removal has been sent. It cannot be left to the draining,
-        because a proxy disconnects as soon as its streams end."""
+        """Wait until the reply to this member's removal has been sent. Draining the ports would not be
+        enough, because a proxy disconnects as soon as its streams end."""
         with trio.move_on_after(SHUTDOWN_STEP_S):
             await self.services.members.wait_for_removals()
         await trio.sleep(config.SHUTDOWN_SETTLE_S)

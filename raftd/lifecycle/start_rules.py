@@ -34,6 +34,7 @@ class Peers(Enum):
     RECOVERED = auto()
     """They have a cluster that this node's recovery flag may have produced."""
     OTHER_ORIGIN = auto()
+    """They have a cluster to which neither of these applies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +42,9 @@ class FirstStart:
     """What a node knows while its data directory belongs to no cluster."""
 
     is_state_new: bool
+    """--initial-cluster-state is `new`."""
     lists_others: bool
+    """--initial-cluster names other members besides this node."""
     flag: RecoveryFlag
     is_restored: bool
     """`snapshot restore` has filled the directory. Unlike the flag --restore, this fact is lost with the
@@ -53,6 +56,8 @@ class FirstStart:
 
 
 class Step(Enum):
+    """What a node without a cluster does next."""
+
     BOOTSTRAP = auto()
     """Form a cluster with all members in --initial-cluster, and wait until they all answer."""
     JOIN = auto()
@@ -98,6 +103,8 @@ class Conflict:
 
 
 class Answer(Enum):
+    """What a node does when a member of another cluster dials it."""
+
     KEEP_SERVING = auto()
     STOP_SERVING = auto()
     """Refuse clients, also after a restart, and keep the data."""

@@ -21,6 +21,7 @@ log = get_logger()
 
 QUERY_INTERVAL_S: Final = 3.0
 LASTING_FAILURES: Final = 3
+"""A failure is logged once this many queries in a row have failed for the same reason."""
 
 
 class AbsentNodes:
@@ -44,6 +45,7 @@ class AbsentNodes:
             cluster_ids = await clusters_at(self._absent(), self._configuration.name, self._dial, failures)
             self._log_lasting(failures)
             for name, cluster_id in cluster_ids.items():
+                # Warn unless the node has no cluster, is in this one, or had the same id at the last query.
                 if cluster_id not in (0, self._membership.cluster_id, self._cluster_ids.get(name)):
                     log.warning(
                         "a node that should be a member belongs to another cluster",

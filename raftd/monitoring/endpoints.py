@@ -19,7 +19,7 @@ from raftd.store import MemberRole, Store
 
 class NodeMonitoring:
     """The monitoring pages of one process. There is no node until the cluster has formed and `show` is
-    called."""
+    called. Each check returns the reason why it fails, or an empty string if it passes."""
 
     def __init__(self, store: Store, hosts: Collection[str] = ()) -> None:
         self._store = store

@@ -32,6 +32,8 @@ DAY_S = 24 * 3600
 
 
 class Reporter:
+    """Samples disk usage and sync times in the background, and builds the node's report on request."""
+
     def __init__(
         self,
         configuration: NodeConfiguration,
@@ -54,6 +56,7 @@ class Reporter:
         self._usage: deque[tuple[float, int]] = deque(maxlen=USAGE_SAMPLES)
         """The time and the used bytes of each sample."""
         self._sync_counts = deque([self._count_syncs()], maxlen=SYNC_SAMPLES)
+        """Recent samples of the sync histogram's counts. The report covers the syncs since the oldest one."""
 
     async def run(self) -> None:
         """Sample disk usage and sync times, until cancelled."""

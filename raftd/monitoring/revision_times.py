@@ -18,6 +18,8 @@ UNKNOWN: Final = 0
 
 
 class RevisionTimes:
+    """Periodic samples of the current revision, each with the time of day."""
+
     def __init__(self, node: Node) -> None:
         self._node = node
         # A sample's time applies to all revisions after the previous sample's revision, up to and including
@@ -25,6 +27,7 @@ class RevisionTimes:
         self._revisions = array("q")
         self._times_s = array("q")
         self._was_current = False
+        """True if the node had a leader and was caught up at the previous sample."""
 
     async def run(self) -> None:
         """Take samples, until cancelled."""
@@ -45,6 +48,7 @@ class RevisionTimes:
         if not self._revisions or node.revision > self._revisions[-1]:
             if len(self._revisions) >= SAMPLES_MAX:
                 del self._revisions[: SAMPLES_MAX // 2], self._times_s[: SAMPLES_MAX // 2]
+                # The first sample now also covers all the revisions of the dropped ones.
                 self._times_s[0] = UNKNOWN
             self._revisions.append(node.revision)
             # A node that is catching up sees revisions long after they were made.

@@ -25,10 +25,12 @@ CONTRADICTION_EVENT = (
 
 
 class Contradictions:
+    """A *contradiction* is a message that proves that some member is faulty, but not which one."""
+
     def __init__(self, raft: Raft, log: structlog.stdlib.BoundLogger) -> None:
         self._raft = raft
         self._log = log
-        self._logged = 0
+        self._logged_count = 0
 
     def heed(self) -> None:
         """Raise the error that stops this node if Raft has found that this node must not continue. Log any
@@ -40,7 +42,7 @@ class Contradictions:
             raise Damaged(LOST_TEXT)  # this node's vote could make the cluster lose those entries
         if raft.has_other_history:
             raise StoreRefused(OTHER_HISTORY_TEXT)  # this node may hold the only copy of the newest data
-        while self._logged < len(raft.contradictions):
-            evidence = raft.contradictions[self._logged]
-            self._logged += 1
+        while self._logged_count < len(raft.contradictions):
+            evidence = raft.contradictions[self._logged_count]
+            self._logged_count += 1
             self._log.error(CONTRADICTION_EVENT, evidence=evidence, term=raft.term)

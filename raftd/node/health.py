@@ -72,6 +72,8 @@ class Work(Enum):
 
 
 class Health:
+    """This member's own health conditions, and what it has last heard about the others'."""
+
     def __init__(self, raft: Raft, election_timeout_ticks: int, on_change: Callable[[], None]) -> None:
         """`on_change` is called when `condition` has changed."""
         self.condition = ""
@@ -87,8 +89,8 @@ class Health:
         self._raft = raft
         self._silent_ticks = LEADERLESS_TIMEOUTS * election_timeout_ticks
         self._on_change = on_change
-        self._own: set[HealthCondition] = set()
-        self._others: dict[int, _Report] = {}
+        self._own_conditions: set[HealthCondition] = set()
+        self._reports_of_others: dict[int, _Report] = {}
         self._present = list(raft.voters)
         self._present_until = -math.inf
         """The members that the leader was last known to be in contact with, and when that knowledge
@@ -101,12 +103,12 @@ class Health:
 
     def note(self, condition: HealthCondition, is_present: bool) -> None:
         """Record whether this member has a health condition now."""
-        if is_present == (condition in self._own):
+        if is_present == (condition in self._own_conditions):
             return
-        self._own ^= {condition}
-        own = [known for known in HealthCondition if known in self._own]
+        self._own_conditions ^= {condition}
+        own = [known for known in HealthCondition if known in self._own_conditions]
         self.condition, self.condition_name = (own[0].value, own[0].name.lower()) if own else ("", "")
-        self._raft.set_sick(bool(self._own))
+        self._raft.set_sick(bool(self._own_conditions))
         self._on_change()
 
     def note_overdue(self, cause: HealthCondition | None) -> None:
@@ -115,24 +117,24 @@ class Health:
             self.note(condition, condition is cause)
 
     def has(self, condition: HealthCondition) -> bool:
-        return condition in self._own
+        return condition in self._own_conditions
 
     @property
     def has_flag(self) -> bool:
         """True if this member has a health condition that was observed directly, rather than inferred from
         its waiting times."""
-        return not self._own.issubset(_CAUSES)
+        return not self._own_conditions.issubset(_CAUSES)
 
     def note_report(self, member: int, text: str, name: str) -> None:
         """Record another member's health condition, or that it has none."""
-        self._others[member] = _Report(name, text, awake_time() + config.ALARM_TTL_S)
+        self._reports_of_others[member] = _Report(name, text, awake_time() + config.ALARM_TTL_S)
 
     def note_leaders_view(
         self, healthy: Iterable[int], conditions: Mapping[int, str], names: Mapping[int, str]
     ) -> None:
         """On a follower: adopt the leader's `healthy_voters`, `conditions` and `condition_names`."""
         self._present, self._present_until = [*healthy, *conditions], awake_time() + config.ALARM_TTL_S
-        self._others = {}
+        self._reports_of_others = {}
         for member, text in conditions.items():
             self.note_report(member, text, names.get(member, ""))
 
@@ -150,7 +152,7 @@ class Health:
 
     def _sick(self) -> dict[int, _Report]:
         now, own = awake_time(), _Report(self.condition_name, self.condition, math.inf)
-        reports = self._others | {self._raft.node_id: own}
+        reports = self._reports_of_others | {self._raft.node_id: own}
         return {member: report for member, report in reports.items() if report.text and report.until > now}
 
     def _present_voters(self) -> list[int]:

@@ -14,8 +14,9 @@ from raftd.kv.schema.payload_codec import changes_policy
 
 
 class LogReplay:
-    """`entries` are the log's unapplied entries at startup. `is_pending` is True, and `done` is not set,
-    until the last of their commands is applied or overwritten."""
+    """Tracks whether the log has been replayed since the start. `entries` are the log's unapplied entries at
+    startup. `is_pending` is True, and `done` is not set, until the last of their commands is applied or
+    overwritten."""
 
     def __init__(self, entries: Sequence[Entry]) -> None:
         self._last = self._last_policy_change = (0, 0)
@@ -41,6 +42,7 @@ class LogReplay:
 
 
 def _settles(applied: Entry, term: int, index: int) -> bool:
+    """True if, once `applied` is applied, the entry at `index` of `term` has been applied or overwritten."""
     # Terms never decrease along a log. So if an entry of a later term is applied at a lower index, the entry
     # (index, term) has been overwritten.
     return applied.index >= index or applied.term > term

@@ -51,7 +51,8 @@ def major_faults() -> int:
 
 
 class PageCache:
-    """For the Trio thread, except for `counting_faults`."""
+    """Counts page faults, and warms the cache up. Only the Trio thread may use it, except for
+    `counting_faults`."""
 
     def __init__(self, path: Path, size_bytes: Callable[[], int]) -> None:
         """`path` is the database's file, and `size_bytes` returns how much of it is used."""
@@ -61,7 +62,7 @@ class PageCache:
         self._size_bytes = size_bytes
         self._faults = major_faults()
         self._worker_faults = 0
-        self._adding = threading.Lock()
+        self._worker_faults_lock = threading.Lock()
         self._cold_until = self._next_remedy_at = -math.inf
         # After a reboot, loading the program has caused faults already.
         self._is_warm_up_due = self._faults > 0
@@ -83,7 +84,7 @@ class PageCache:
             yield
         finally:
             faults = major_faults() - before
-            with self._adding:
+            with self._worker_faults_lock:
                 self._worker_faults += faults
 
     def check(self) -> bool:

@@ -35,6 +35,8 @@ class Budget(Enum):
 
 @dataclass(slots=True, eq=False)
 class Read[R: (bytes, Replies, Serialized)]:
+    """One read, which may answer several requests. `R` is the type of its reply."""
+
     run: Callable[[Reader, Budget], R | None]
     """Returns the serialized reply, or None if that would exceed the budget. Called on any thread."""
     done: Callable[[R | Exception], None] = lambda _: None

@@ -74,6 +74,8 @@ class ReadBatch:
 
 
 class ReadWorkers:
+    """Runs each batch of reads on a worker thread, and tracks the threads that are still reading."""
+
     def __init__(self, store: Store, applier: Applier) -> None:
         self._store = store
         self._applier = applier

@@ -21,7 +21,8 @@ from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.waiters import Waiters
 
 PAUSE_SHARE: Final = 0.25
-"""The pause between two rationed writes, as a share of the time on the reserve so far."""
+"""The pause between two *rationed* writes, which are those that cannot wait for space, as a share of the time
+on the reserve so far."""
 
 
 class Reserve:

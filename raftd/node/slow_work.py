@@ -11,7 +11,8 @@ from raftd.serving.usage.slow_log import APPLY_S, SlowLog
 
 
 class SlowWork:
-    """The log lines begin with the same words as etcd's."""
+    """Collects the durations of slow entries and reads, and logs them. The log lines begin with the same
+    words as etcd's."""
 
     def __init__(self, threshold_s: float = APPLY_S) -> None:
         self.log = SlowLog("apply request took too long", threshold_s)

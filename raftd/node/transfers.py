@@ -19,7 +19,8 @@ connection begins."""
 
 
 class Transfers:
-    """`bytes_from` and `bytes_to` return totals that grow while data move from and to a peer."""
+    """Tells Raft when data is moving to or from a *quiet* peer, one that has sent no message lately.
+    `bytes_from` and `bytes_to` return totals that grow while data move from and to a peer."""
 
     def __init__(self, raft: Raft, bytes_from: Callable[[int], int], bytes_to: Callable[[int], int]) -> None:
         self._raft = raft
@@ -38,8 +39,8 @@ class Transfers:
         for peer in quiet:
             # A follower only counts incoming data. Its own uploads say little about the leader's process.
             total = self._bytes_from(peer) + (self._bytes_to(peer) if self._raft.role is Role.LEADER else 0)
-            first = min(before.get(peer, total), total)  # a new connection counts from 0
-            if total >= first + PROGRESS_BYTES:
+            baseline = min(before.get(peer, total), total)  # a new connection counts from 0
+            if total >= baseline + PROGRESS_BYTES:
                 self._raft.on_data_progress(peer)
             else:
-                self._totals[peer] = first
+                self._totals[peer] = baseline

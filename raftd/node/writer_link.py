@@ -68,7 +68,7 @@ class WriterLink:
         self._turn = turn
         self._writer: NodeWriter | None = None
         self._log_writes: deque[LogWrite] = deque()
-        self._logged = 0
+        self._durable_writes = 0
         self._reports: deque[list[Report]] = deque()
         self._has_unseen_reports = False
         """True if there may be reports that have not triggered a turn."""
@@ -84,7 +84,7 @@ class WriterLink:
     @property
     def log_writes(self) -> tuple[int, int]:
         """The number of log writes that have been submitted, and the number known to be durable."""
-        return self._logged + len(self._log_writes), self._logged
+        return self._durable_writes + len(self._log_writes), self._durable_writes
 
     def start(self) -> None:
         call_on_trio = event_loop.call_from_thread()
@@ -128,7 +128,7 @@ class WriterLink:
 
     def take_logged(self) -> LogWrite:
         """Remove and return the oldest log write, which has been reported durable."""
-        self._logged += 1
+        self._durable_writes += 1
         return self._log_writes.popleft()
 
     def take_reports(self) -> Iterator[Logged | Flushed]:

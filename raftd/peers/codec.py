@@ -76,6 +76,7 @@ def decode(batch: bytes) -> list[raft.Message]:
         raise MalformedMessage(
             f"it is not a list of messages that this version understands: {error}"
         ) from None
+    # `tuple.__new__` builds each named tuple without running its constructor, which is written in Python.
     return [tuple.__new__(_KINDS_BY_SHAPE[type(item)], msgspec.structs.astuple(item)) for item in decoded]
 
 

@@ -29,6 +29,8 @@ KEEPALIVES_IN_FLIGHT_MAX: Final = OPERATIONS
 
 
 class _Pending:
+    """One caller's lease ids, which wait for the leader's answer."""
+
     def __init__(
         self, ids: Sequence[int], call: Call, deadline: float, done: Callable[[list[int]], None]
     ) -> None:
@@ -47,7 +49,7 @@ class KeepAliveForwarder:
         self._leases = leases
         self._renew = renew
         self._waiting: deque[_Pending] = deque()
-        self._pending = 0
+        self._pending_ids = 0
         self._arrival = Waiters()
 
     def add(self, ids: Sequence[int], call: Call, deadline: float, done: Callable[[list[int]], None]) -> None:
@@ -55,9 +57,9 @@ class KeepAliveForwarder:
         deadline passes first. An unexpected error fails the call. Raises Status if too much is pending."""
         assert len(ids) <= COMMANDS_AT_ONCE, len(ids)
         # A stream has only one batch in flight, so a client that floods is recognized by its large batches.
-        if not has_share(len(ids), self._pending + len(ids) - 1, KEEPALIVES_IN_FLIGHT_MAX):
+        if not has_share(len(ids), self._pending_ids + len(ids) - 1, KEEPALIVES_IN_FLIGHT_MAX):
             raise limit_reached(f"{KEEPALIVES_IN_FLIGHT_MAX} keepalives in flight")
-        self._pending += len(ids)
+        self._pending_ids += len(ids)
         self._waiting.append(_Pending(ids, call, deadline, done))
         self._arrival.unpark()
 
@@ -79,13 +81,14 @@ class KeepAliveForwarder:
             await self._forward_next_batch()
 
     async def _forward_next_batch(self) -> None:
-        """Answer a batch, or queue it again. In `run`, these variables would keep it while the node idles."""
+        """Answer a batch, or queue it again. This is a method of its own because local variables of `run`
+        would keep the last batch in memory while the node idles."""
         batch = self._next_batch()
         try:
             answers = await self._exchange(batch)
         except Exception as error:  # fail only this batch's callers
             for pending in batch:
-                self._pending -= len(pending.ids)
+                self._pending_ids -= len(pending.ids)
                 pending.call.fail(error)
             return
         if answers is None:
@@ -97,7 +100,7 @@ class KeepAliveForwarder:
         start = 0
         for pending in batch:
             end = start + len(pending.ids)
-            self._pending -= end - start
+            self._pending_ids -= end - start
             try:
                 pending.done(answers[start:end])
             except Exception as error:
@@ -118,7 +121,7 @@ class KeepAliveForwarder:
         self._waiting = deque(
             [pending for pending in self._waiting if pending.deadline > now and not pending.call.is_finished]
         )
-        self._pending = sum([len(pending.ids) for pending in self._waiting])
+        self._pending_ids = sum([len(pending.ids) for pending in self._waiting])
 
     async def _exchange(self, batch: Sequence[_Pending]) -> list[int] | None:
         """Return the leader's answers, or None if there is no leader or it could not answer."""

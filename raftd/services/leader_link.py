@@ -43,8 +43,8 @@ class _ApplyGate(ReplyGate):
 
 
 class LeaderLink:
-    """`pipeline` accepts commands at any time, and `run` sends them. `serve_here` serves the stream while
-    this node leads."""
+    """A node's stream of writes to the leader. `pipeline` accepts commands at any time, and `run` sends them.
+    `serve_here` serves the stream while this node leads."""
 
     def __init__(
         self,
@@ -99,6 +99,7 @@ class LeaderLink:
         return Attempt(stream, self._attempt)
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
+        # Pause before trying the same leader again.
         if self._node.soft_state == self._tried:
             with trio.move_on_after(config.READ_RETRY_S):
                 await self._node.wait_change()
@@ -106,6 +107,7 @@ class LeaderLink:
 
 
 def _network_s(node: Node, links: PeerLinks) -> float:
-    # The leader's own round trip to a majority is not known on a follower, so assume the same again.
+    # The leader's own round trip to a majority is not known on a follower, so assume that it equals the
+    # follower's round trip to the leader.
     hops = 1 if node.is_leader else 2
     return hops * links.quorum_round_trip_s(node.soft_state.leader, node.voters)

@@ -19,6 +19,9 @@ from raftd.store import Member, MemberRole
 
 
 class LeaderTable(TableFrontend):
+    """Streams this node's view of the leader and the members to proxies and clients, and answers their
+    requests for reports."""
+
     def __init__(
         self,
         node: Node,

@@ -68,16 +68,16 @@ class PeerService:
     async def control(self, call: Call) -> None:
         if self.parts is None:
             self._handshake.dialled_as(call.metadata.get("raftd-receiver", ""))
-        await self._joined().links.accept(Plane.CONTROL, call)
+        await self._parts_or_raise().links.accept(Plane.CONTROL, call)
 
     async def data(self, call: Call) -> None:
-        await self._joined().links.accept(Plane.DATA, call)
+        await self._parts_or_raise().links.accept(Plane.DATA, call)
 
     async def commands(self, call: Call) -> None:
         await self._for_member(call).sessions.member_stream(call)
 
     async def echo(self, request: peer_pb2.Padding, call: Call) -> peer_pb2.Padding:
-        self._for_member(call)
+        self._for_member(call)  # raises unless the caller is a member
         return request
 
     async def leases(self, request: peer_pb2.LeasesRequest, call: Call) -> peer_pb2.LeasesReply:
@@ -110,8 +110,9 @@ class PeerService:
     async def change_members(self, request: peer_pb2.MemberChange, call: Call) -> peer_pb2.MemberChangeReply:
         """As the leader, change the membership; otherwise reply `not_leader`. A node that wants to join may
         call any member, which forwards the request. Raises Status."""
-        parts = self._joined()
+        parts = self._parts_or_raise()
         deadline = current_time() + request.remaining_ms / 1000
+        # A cluster token marks a request that comes straight from a node that is not a member yet.
         if request.action in _NON_MEMBER_ACTIONS and request.cluster_token:
             if call.identity is not None and call.identity.name != request.name:
                 text = f"the certificate belongs to {call.identity.name}, not to {request.name}"
@@ -125,11 +126,11 @@ class PeerService:
 
     def _for_member(self, call: Call) -> MemberParts:
         """Return `parts`. Raises Status unless the caller is a member."""
-        parts = self._joined()
+        parts = self._parts_or_raise()
         parts.links.check_member(call)
         return parts
 
-    def _joined(self) -> MemberParts:
+    def _parts_or_raise(self) -> MemberParts:
         if self.parts is None:
             raise Status(errors.UNAVAILABLE, "this node has not formed its cluster yet", Outcome.NOT_DONE)
         return self.parts

@@ -115,5 +115,5 @@ def _read_of_unknown_size(
 def _may_take_long(request: rpc_pb2.RangeRequest) -> bool:
     """Return True if the reply may contain many keys, or many may have to be scanned to find a few."""
     is_bounded = request.count_only or 0 < request.limit <= KEYS_OF_A_SMALL_RANGE
-    is_plain = request.revision <= 0 and request.sort_target == rpc_pb2.RangeRequest.KEY
-    return not (is_bounded and is_plain) or has_filter(request)
+    is_latest_in_key_order = request.revision <= 0 and request.sort_target == rpc_pb2.RangeRequest.KEY
+    return not (is_bounded and is_latest_in_key_order) or has_filter(request)

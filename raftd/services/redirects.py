@@ -54,12 +54,13 @@ hedges it."""
 
 
 class Redirector:
-    """`run` must be running."""
+    """Refuses new calls, and ends open ones, while this member is out of rotation. `run` must be running."""
 
     def __init__(self, node: Node, watch: Watch) -> None:
         self._node = node
         self._watch = watch
         self._refusals: dict[Hashable, int] = {}
+        """How often each call of a Go client has been refused, the least recently seen first."""
         self._movable: dict[Call, None] = {}
         """The open calls that are to move when this member next leaves the rotation."""
 
@@ -88,19 +89,19 @@ class Redirector:
             await self._node.wait_change()
 
     def _start(self, start: Start, request: Any, call: Call) -> None:
-        if self._node.is_out_of_rotation and _retries(call) and not self._stays(call):
+        if self._node.is_out_of_rotation and _will_client_retry(call) and not self._must_serve_here(call):
             raise self._refusal_of(call).with_outcome(Outcome.NOT_DONE)
         start(request, call)
 
     def _start_movable(self, start: Start, request: Any, call: Call) -> None:
         # A watch that has had to come back may be able to move the next time.
         has_come_back = call.method.path == WATCH_METHOD and call.metadata.get(HAS_OTHER_ENDPOINTS) == "false"
-        if _retries(call) or has_come_back:
+        if _will_client_retry(call) or has_come_back:
             self._movable[call] = None
             call.at_end(partial(self._movable.__delitem__, call))
         self._start(start, request, call)
 
-    def _stays(self, call: Call) -> bool:
+    def _must_serve_here(self, call: Call) -> bool:
         """Count an attempt. Return True if the call needs no current state, or has no other endpoint."""
         if _is_serializable_read(call):
             return True
@@ -122,7 +123,8 @@ class Redirector:
         return NO_CONNECTION.status()
 
 
-def _retries(call: Call) -> bool:
+def _will_client_retry(call: Call) -> bool:
+    """True for our library if it has other endpoints, and for a unary call of the Go client."""
     metadata = call.metadata
     return metadata.get(HAS_OTHER_ENDPOINTS) == "true" or (
         CLIENT_API_VERSION in metadata and PROXY_METADATA not in metadata and not call.method.is_stream

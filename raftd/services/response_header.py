@@ -15,6 +15,7 @@ class Headers:
         self.cluster_id = cluster_id
         self._node_id = node_id
         self._term = -1
+        """The term for which `_fields` was encoded."""
         self._fields = NodeFields(b"")
 
     @property

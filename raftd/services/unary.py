@@ -26,8 +26,8 @@ def _ignore(answer: Serialized | Exception) -> None:
 
 
 class Unary:
-    """Requests and replies are serialized messages. Every method may raise Status, which for a write carries
-    an outcome."""
+    """Runs single writes and reads on this node. Requests and replies are serialized messages. Every method
+    may raise Status, which for a write carries an outcome."""
 
     def __init__(self, node: Node, writes: Writes, session_writes: SessionWrites, headers: Headers) -> None:
         self._node = node
@@ -63,6 +63,7 @@ class Unary:
         """Execute a read linearizably and return None. If the quorum is lost, execute it on everything that
         this node has applied, and return the number of further entries in its log."""
         with trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
+            # Submit a copy, because running a read changes it, and it may be needed again below.
             await self.read_bare(replace(read), deadline)
             return None
         applied_index = self._node.tables.applied_index

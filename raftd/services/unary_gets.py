@@ -16,7 +16,8 @@ from raftd.shared.transport.call import Call
 
 
 class _FirstAnswer:
-    """A batch may become several reads, which share this. The first to finish takes the batch's callback."""
+    """Holds a batch's callback. A batch may become several reads, and only the first of them to finish calls
+    it."""
 
     def __init__(self, on_answered: Callable[[], None]) -> None:
         self.on_answered: Callable[[], None] | None = on_answered
@@ -102,7 +103,7 @@ class UnaryGets(ReadBatches):
         except Exception as error:  # it must not end the node's turn
             end_all(calls, error)
         if first_answer is not None and first_answer.on_answered is not None:
-            # Not from within the read scheduler, which the next batch would reenter.
+            # Defer the callback. It may start the next batch, which would reenter the read scheduler.
             self._poller.call_soon(first_answer.on_answered)
             first_answer.on_answered = None
 

@@ -99,7 +99,9 @@ BUGS = {
         "raftd.duties", "renewed_ms + ttl_s * 1000 + grace_ms", "now_ms"
     ),
     "lease-is-not-prolonged-by-a-renewal": Bug(
-        "raftd.duties", "max(countdown.deadline_ms, now_ms + _ms(countdown.lease))", "countdown.deadline_ms"
+        "raftd.duties",
+        "max(countdown.deadline_ms, now_ms + _ttl_ms(countdown.lease))",
+        "countdown.deadline_ms",
     ),
     "lease-is-forgotten-by-a-new-leader": Bug(
         "raftd.duties", "timers.append((deadline_ms, lease_id, grant))", "pass"

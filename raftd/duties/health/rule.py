@@ -18,8 +18,9 @@ RECENT_S: Final = 2.0
 completes. A judgement lasts equally long, so that it stays in force between the loss of a leader and the
 election of the next."""
 GRACE_S: Final = 1.5
-"""A member must be unfit for this long before it turns its clients away. Members check their disks at the
-same interval, so they notice at different times that all disks are full, or have space again."""
+"""A member must be *unfit*, that is, unable to serve its clients, for this long before it turns them away.
+Members check their disks at the same interval, so they notice at different times that all disks are full, or
+have space again."""
 
 
 class Judgement(NamedTuple):

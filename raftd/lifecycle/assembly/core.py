@@ -39,6 +39,8 @@ LEFT_OUT_TEXT = (
 
 @dataclass(frozen=True)
 class Core:
+    """The parts of a running node on which its duties and services are built."""
+
     configuration: NodeConfiguration
     store: Store
     state_machine: StateMachine
@@ -92,7 +94,9 @@ def build_core(
         ahead=lambda index: node.on_peer_ahead(index),
         configured={name: address_of(url) for name, url in configuration.members.items()},
     )
-    clients = Clients(configuration.slow_request_s, configuration.audit_log, load=lambda: _load(node, store))
+    clients = Clients(
+        configuration.slow_request_s, configuration.audit_log, load=lambda: _load_figures(node, store)
+    )
     admission, slow_work = FairAdmission(clients), SlowWork(configuration.slow_apply_s)
     node: Node = Node(
         raft_config=_raft_config(configuration, node_id, cluster),
@@ -155,7 +159,7 @@ def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: Cluste
     )
 
 
-def _load(node: Node, store: Store) -> dict[str, object]:
+def _load_figures(node: Node, store: Store) -> dict[str, object]:
     """Return the figures about this node's load that are logged with a slow request."""
     return {
         "role": node.soft_state.role.value if node.has_leader else "no leader",

@@ -17,6 +17,8 @@ _GET, _ACTIVATE, _DEACTIVATE = Request.GET, Request.ACTIVATE, Request.DEACTIVATE
 
 
 class AlarmCalls:
+    """Lists, raises and clears alarms for an operator, and passes each change on to the member concerned."""
+
     def __init__(
         self, alarms: Alarms, links: PeerLinks, membership: Membership, writes: Writes, own_id: int
     ) -> None:
@@ -47,7 +49,8 @@ class AlarmCalls:
         id is a separate, cluster-wide alarm. Raises Status."""
         await self._alarms.exchange()
         if request.action == _GET:
-            if self.reported() is None:  # an operator can list and clear a member's own without a quorum
+            # An operator can list and clear a member's own alarms without a quorum.
+            if self.reported() is None:
                 await self._alarms.until_known(self._writes.deadline(call.deadline))
             return [alarm for alarm in self.raised() if request.alarm in (rpc_pb2.NONE, alarm.alarm)]
         if call.identity is not None and call.identity.role not in ADMIN_ROLES:

@@ -132,7 +132,7 @@ class Maintenance:
     async def _compute_hash(self, read: Read[bytes], call: Call) -> bytes:
         """Compute a hash of this node's own state, for comparison with other nodes, as in etcd."""
         read.linearizable, read.cost, read.needs_flush = False, Cost.SCAN, True
-        read.internal = True  # a corrupt member must answer too: that is the point
+        read.internal = True  # a corrupt member must answer too, so that its hash can be compared
         read.min_applied_index = self._node.answered_index
         async with self._hashing:
             return await self._unary.read(read, call.deadline)

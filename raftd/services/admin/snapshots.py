@@ -63,5 +63,5 @@ class Snapshots:
                     reader, file, trio.from_thread.check_cancelled, self._headers.cluster_id
                 )
             file.seek(0)
-            stack.pop_all()
+            stack.pop_all()  # keep the file open for the caller
         return file, size_bytes

@@ -28,6 +28,7 @@ HASH_ROUNDS: Final = 10
 """etcd's default cost: the logarithm of the number of rounds."""
 CONCURRENT_CHECKS: Final = 2
 CHECK_S: Final = 0.06
+"""About how long one check takes."""
 WAITING_PER_QUEUE: Final = 4096
 VERIFIED_CACHED: Final = 16_384
 PAUSE_AFTER_FAILURE_S: Final = 1.0
@@ -55,6 +56,8 @@ class _Queue:
 
 
 class Passwords:
+    """Hashes and checks passwords for one node, with the queues and the cache that are described above."""
+
     def __init__(self) -> None:
         self._limiter = trio.CapacityLimiter(CONCURRENT_CHECKS)
         self._queues: dict[tuple[str, ...], _Queue] = {}
@@ -107,6 +110,8 @@ class Passwords:
 
     @asynccontextmanager
     async def _turn(self, *key: str) -> AsyncIterator[None]:
+        """Wait for a turn in the queue named `key`, and keep the turn for the block. Raises Status if the
+        queue is full."""
         queue = self._queues.setdefault(key, _Queue())
         if queue.waiting >= WAITING_PER_QUEUE:
             raise errors.TOO_MANY_REQUESTS.status()

@@ -35,7 +35,7 @@ class TokenRenewals:
         self.lifetime = lifetime
         self._node = node
         self._unary = unary
-        self._due: dict[str, None] = {}
+        self._due_tokens: dict[str, None] = {}
         self._added = trio.Event()
         self._renewed_until_s: dict[bytes, int] = {}
         """With a short lifetime: the expiries by digest, earliest first."""
@@ -60,8 +60,8 @@ class TokenRenewals:
 
     def add(self, token: str) -> None:
         """Renew a valid token in the background, as soon as there is a leader."""
-        if len(self._due) < DUE_RENEWALS_MAX:
-            self._due[token] = None
+        if len(self._due_tokens) < DUE_RENEWALS_MAX:
+            self._due_tokens[token] = None
             self._added.set()
 
     async def prepare(self, policy: Policy, deadline: float) -> None:
@@ -77,30 +77,32 @@ class TokenRenewals:
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._renew)
-            nursery.start_soon(self._lead)
+            nursery.start_soon(self._keep_cluster_time_current)
 
     async def _renew(self) -> None:
         while True:
             await self._added.wait()
             self._added = trio.Event()
-            while self._due:
+            while self._due_tokens:
                 await self._node.reserve.wait_for_space()
                 if not await self._renew_next():
                     await trio.sleep(INTERVAL_S)
 
     async def _renew_next(self) -> bool:
-        tokens = list(islice(self._due, TOKENS_PER_RENEWAL))
+        tokens = list(islice(self._due_tokens, TOKENS_PER_RENEWAL))
         period = self.expiry_s()
         try:
             await self._write(Kind.RENEW_TOKENS, encode_renewals(tokens), math.inf)
         except Status:
             return False
-        if period == self.expiry_s():  # otherwise some may be due again
+        # If a new period has begun during the write, some of the tokens may need another renewal, so all stay
+        # due.
+        if period == self.expiry_s():
             for token in tokens:
-                del self._due[token]
+                del self._due_tokens[token]
         return True
 
-    async def _lead(self) -> None:
+    async def _keep_cluster_time_current(self) -> None:
         """Keep the cluster time current. Members check expiry against the time of their last entry, so even
         an idle leader writes an entry in each period. Otherwise the next write would expire tokens that were
         just issued or used."""

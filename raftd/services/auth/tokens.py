@@ -37,6 +37,7 @@ class Lifetime:
 def verified(policy: Policy, token: str) -> tuple[str, int] | None:
     """Return a token's user and its signed expiry in seconds; None if it is forged or revoked."""
     name = named_in(token)
+    # A token has the form NAME.EXPIRY.SIGNATURE.
     expires = token.partition(".")[2].partition(".")[0][:EXPIRY_DIGITS_MAX]
     if name is None or name not in policy.users or not policy.token_key or not expires.isdecimal():
         return None

@@ -83,12 +83,12 @@ class Election:
         while True:
             header, found = await self._queues.first(request.name, call)
             if found is None:
-                await self._first_candidate(request.name, header.revision + 1)
+                await self._wait_for_candidate(request.name, header.revision + 1)
             else:
                 await call.send(election_pb2.LeaderResponse(header=header, kv=found))
                 await self._follow(found, header, call)
 
-    async def _first_candidate(self, name: bytes, start_revision: int) -> None:
+    async def _wait_for_candidate(self, name: bytes, start_revision: int) -> None:
         async with self._queues.watching([keys_of(name)], start_revision) as events:
             while True:
                 reply = await events.receive()

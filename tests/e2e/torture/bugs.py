@@ -71,7 +71,7 @@ BUGS = (
         38,
         "the renewal of a lease gives it no time",
         "raftd/duties/lease_countdown.py",
-        "max(countdown.deadline_ms, now_ms + _ms(countdown.lease))",
+        "max(countdown.deadline_ms, now_ms + _ttl_ms(countdown.lease))",
         "countdown.deadline_ms",
         f"{CLUSTER} clock-ahead:follower",
     ),
