@@ -209,7 +209,7 @@ class Follower:
         else:
             self._commit_to(message.leader_commit)
         if message.round:
-            reply = HeartbeatReply(self._replica.term, message.round, self._replica.is_awaited)
+            reply = HeartbeatReply(self._replica.term, message.round, self._replica.has_waiting_clients)
             self._replica.send(sender, reply)
 
     def _on_log_ends(self, message: LogEnds) -> None:

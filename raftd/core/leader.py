@@ -3,11 +3,15 @@
 A leader never changes the role itself: `tick` returns the reason to step down, and `Raft` acts on it.
 
 A leader with a hung disk lets the followers' disks commit its entries, and steps down after four election
-timeouts. When all disks are saturated, each stalls in turn, so the leader waits 4 or 5 s if the majority is
-slow too.
+timeouts. If the majority's disks are slow too, it waits longer before it steps down
+(`Replica.hung_sync_ticks`): when all disks are saturated, each stalls in turn, and a new leader would be no
+better.
 
 An idle leader halves its heartbeat rate, because heartbeats are most of an idle node's cost. Its followers
 allow for the longer pauses.
+
+The leader also tells all members the *log ends*: the last committed entry that each member is known to have
+on disk. A member whose log is shorter than that has lost acknowledged entries, as after a disk's rollback.
 """
 
 from collections.abc import Iterable
@@ -35,6 +39,9 @@ from raftd.core.read_index import ReadRequest, ReadRounds
 from raftd.core.ready import LogRead, Role
 from raftd.core.replica import UNSENT_ENTRIES, Replica
 from raftd.core.send_delay import SendDelay
+
+_NO_ROUND: Final = 0
+"""The round number of a heartbeat that only announces a commit, and confirms no reads."""
 
 
 @dataclass(slots=True)
@@ -93,8 +100,8 @@ class Leader:
         only to them."""
         self._update_members()
         self.is_awaiting_own_disk = not self._voter_progress
-        """True if other nodes have acknowledged uncommitted entries, so this node's own write may complete
-        the majority."""
+        """True if this node's own write may complete a majority: it is the only voter, or other voters have
+        acknowledged uncommitted entries."""
         # §8 and thesis §6.4: a no-op, so that entries of earlier terms commit and the commit index is known.
         self._noop_index = replica.log.append_new(self._term, EntryKind.NOOP, b"").index
         self._next_heartbeat_tick = 0
@@ -189,7 +196,7 @@ class Leader:
             if self._needs_commit_notice(progress):
                 notice_tick = self._commit_notice_tick(progress)
                 if now >= notice_tick:
-                    self._send_heartbeat(peer, progress, round_number=0)
+                    self._send_heartbeat(peer, progress, _NO_ROUND)
                 else:
                     delayed_until_ticks.append(notice_tick)
         # Heartbeats are frequent enough for all other checks; only delayed messages need their own deadline.
@@ -200,7 +207,7 @@ class Leader:
         return (
             self._send_delay.may_delay(peer, progress.next_index, self._replica.now)
             and progress.state is ProgressState.REPLICATE
-            and not progress.is_awaited
+            and not progress.has_waiting_clients
             and self._replica.now >= progress.urgent_until
             and self.transfer is None
         )
@@ -279,18 +286,21 @@ class Leader:
 
     def can_defer(self, sender: int, message: Message) -> bool:
         """True for a reply that has no immediate effect: an acknowledgement of committed entries that would
-        trigger no further message, or a heartbeat reply that no read is waiting for. A deferred reply still
-        counts as contact once it is stepped."""
+        trigger no further message, or a heartbeat reply that no read is waiting for. The node may keep such a
+        reply for its next turn, and the reply then still counts as contact."""
         progress, log = self.progress.get(sender), self._replica.log
         if progress is None:
             return False
         match message:
             case AppendEntriesReply(term=self._term, success=True, match_index=match_index):
-                lacks_notice = progress.is_awaited and match_index > progress.commit_sent
+                lacks_notice = progress.has_waiting_clients and match_index > progress.commit_sent
                 has_all = match_index <= log.commit_index and progress.has_been_sent(log.last_index)
                 return has_all and not lacks_notice and self.transfer is None
             case HeartbeatReply(term=self._term):
-                return not self._read_rounds.is_running and message.is_awaited == progress.is_awaited
+                return (
+                    not self._read_rounds.is_running
+                    and message.has_waiting_clients == progress.has_waiting_clients
+                )
             case _:
                 return False
 
@@ -303,6 +313,7 @@ class Leader:
         others."""
         self.send_delayed()
         if self._read_quorum:
+            # The read quorum may include that follower, so send a heartbeat to all followers now.
             self._next_heartbeat_tick = 0
 
     def on_stream_restored(self, peer: int) -> None:
@@ -408,7 +419,7 @@ class Leader:
             return
         progress = self.progress[sender]
         progress.last_contact = self._replica.now
-        progress.is_awaited = message.is_awaited
+        progress.has_waiting_clients = message.has_waiting_clients
         if message.round > progress.confirmed_round:
             progress.confirmed_round = message.round
             self._confirm_reads()
@@ -419,11 +430,9 @@ class Leader:
         confirmed_rounds = [progress.confirmed_round for progress in self._voter_progress]
         confirmed_rounds.append(self._read_rounds.last_round)
         round_number = reached_by_majority(confirmed_rounds)
-        if (
-            round_number >= self._last_full_round
-            and not self._read_quorum
-            and self._replica.config.batch_ticks
-        ):
+        # Without batching, no message is held back from any follower, so there is no read quorum either.
+        uses_read_quorum = self._replica.config.batch_ticks > 0
+        if uses_read_quorum and not self._read_quorum and round_number >= self._last_full_round:
             voters = [peer for peer in self.progress if peer in self._replica.voters]
             self._read_quorum = [
                 peer for peer in voters if self.progress[peer].confirmed_round >= round_number
@@ -446,7 +455,7 @@ class Leader:
         this leadership: the sender was still in this term after its reads arrived, so it had not elected
         another leader. If the sender and this node form a majority, no heartbeat round is needed."""
         self._last_request_tick = self._replica.now
-        self.progress[sender].is_awaited = True
+        self.progress[sender].has_waiting_clients = True
         is_majority = sender in self._replica.voters and majority(len(self._replica.voters)) <= 2
         if self._has_committed_in_term() and is_majority:
             index = self._replica.log.commit_index
@@ -545,7 +554,7 @@ class Leader:
         """Return the tick at which a commit is announced in a message of its own. Until then the next append
         may carry the commit index. There is no delay for a follower with reads or watches, which would be
         held up."""
-        if progress.is_awaited or not self._is_in_burst:
+        if progress.has_waiting_clients or not self._is_in_burst:
             return 0
         return self._last_proposal_tick + self._replica.config.batch_ticks
 

@@ -110,11 +110,12 @@ class LogEnds(NamedTuple):
 
 
 class HeartbeatReply(NamedTuple):
-    """`is_awaited` is True if the sender has reads or watches that are waiting for entries to be applied."""
+    """`has_waiting_clients` is True if the sender has reads or watches that are waiting for entries to be
+    applied."""
 
     term: int
     round: int
-    is_awaited: bool = False
+    has_waiting_clients: bool = False
 
 
 class ReadIndex(NamedTuple):

@@ -33,7 +33,7 @@ class Progress:
         "_probe_sent",
         "commit_sent",
         "confirmed_round",
-        "is_awaited",
+        "has_waiting_clients",
         "last_contact",
         "last_progress_tick",
         "log_read_limit",
@@ -65,7 +65,7 @@ class Progress:
         """The commit index last sent to this follower."""
         self.confirmed_round = 0
         """The newest heartbeat round that this follower has answered."""
-        self.is_awaited = False
+        self.has_waiting_clients = False
         """True if the follower has reported reads or watches that are waiting for commits."""
         self.urgent_until = 0
         """Until this tick the follower's entries are not delayed, because writes that it has forwarded wait

@@ -203,10 +203,10 @@ class Raft:
 
     # State
 
-    def set_awaited(self, is_awaited: bool) -> None:
+    def set_awaited(self, has_waiting_clients: bool) -> None:
         """Declare whether this node has reads or watches waiting for entries to be applied. If it has none,
         the leader may delay sending it entries while the quorum does not need this node."""
-        self._replica.is_awaited = is_awaited
+        self._replica.has_waiting_clients = has_waiting_clients
 
     def set_sick(self, is_sick: bool) -> None:
         """Declare whether this node would make a poor leader. If so, it campaigns only after the others have

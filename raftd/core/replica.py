@@ -54,8 +54,8 @@ class Replica:
         "contradictions",
         "durable_hard_state",
         "hard_state",
+        "has_waiting_clients",
         "ignored",
-        "is_awaited",
         "is_quorum_slow",
         "known_logs",
         "last_sync_ticks",
@@ -82,7 +82,7 @@ class Replica:
         self._on_members_changed()
         self.random = random
         self.now = 0
-        self.is_awaited = False
+        self.has_waiting_clients = False
         """True if this node has reads or watches waiting for entries to be applied."""
         self.log = log
         self.hard_state = hard_state

@@ -17,22 +17,26 @@ HOME: Final = Path("/var/lib/raftd")
 _BITNAMI_DATA: Final = Path("/bitnami/etcd/data")
 _ETCD_WORKING_DIRECTORIES: Final = (Path("/"), Path("/var/lib/etcd"))
 """The working directories of etcd's image, which differ between its releases."""
-_CUSTOMARY: Final = (_BITNAMI_DATA, Path("/default.etcd"), Path("/etcd-data"))
+_COMMON_DATA_DIRECTORIES: Final = (_BITNAMI_DATA, Path("/default.etcd"), Path("/etcd-data"))
 
 
-def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Callable[[str], None]) -> Path:
-    """Return the directory that contains the node's data. If none does, return the usual directory that is on
-    a volume, or else the configured directory. Raises ConfigurationError if there are several candidates.
+def data_directory(node: NodeConfiguration, legacy: NodeConfiguration, warn: Callable[[str], None]) -> Path:
+    """Choose the data directory. In order of preference, it is the one known place that has data, the one
+    place of etcd's or Bitnami's image that is on a volume, or the configured directory. Raises
+    ConfigurationError if several places qualify equally.
 
-    `plain` is the configuration without Bitnami's file and its keys, which our earlier images did not read.
+    `legacy` is the configuration as our earlier images saw it: they ignored Bitnami's configuration file, so
+    they may have put the data elsewhere.
     """
     configured = node.directory.absolute()
-    others = _other_places(node)
-    earlier = (plain.directory.absolute(), *_other_places(plain))
+    etcd_places = _etcd_places(node)
+    legacy_places = (legacy.directory.absolute(), *_etcd_places(legacy))
     with_data = [
-        directory for directory in dict.fromkeys((configured, *others, *earlier)) if has_data(directory)
+        directory
+        for directory in dict.fromkeys((configured, *etcd_places, *legacy_places))
+        if has_data(directory)
     ]
-    mounted = [directory for directory in others if is_on_volume(directory)]
+    mounted = [directory for directory in etcd_places if is_on_volume(directory)]
     candidates = with_data or mounted or [configured]
     if len(candidates) > 1:
         raise ConfigurationError(
@@ -40,7 +44,7 @@ def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Call
             "select the right one with --data-dir or RAFTD_DATA_DIR"
         )
     (chosen,) = candidates
-    if chosen not in (configured, *others):
+    if chosen not in (configured, *etcd_places):  # only an earlier image can have put the data there
         warn(f"the data is in {chosen}, so that directory is used instead of {configured}")
     elif mounted and chosen not in mounted:
         warn(
@@ -59,12 +63,14 @@ def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Call
     return chosen
 
 
-def _other_places(node: NodeConfiguration) -> list[Path]:
-    """Return the other directories in which the user may expect the data, given these settings."""
+def _etcd_places(node: NodeConfiguration) -> list[Path]:
+    """Return the directories in which etcd's or Bitnami's image would keep the data with these settings."""
     if node.is_default("data-dir") and node.directory.is_relative_to(HOME):
+        # No directory is configured, so each image's default is possible.
         of_etcd = [directory / f"{node.name}.etcd" for directory in _ETCD_WORKING_DIRECTORIES]
-        return list(dict.fromkeys((*of_etcd, *_CUSTOMARY)))
+        return list(dict.fromkeys((*of_etcd, *_COMMON_DATA_DIRECTORIES)))
     if not node.directory.is_absolute() and Path.cwd() == HOME:
+        # A relative path leads elsewhere from the working directory of etcd's image.
         return [directory / node.directory for directory in _ETCD_WORKING_DIRECTORIES]
     return []
 
@@ -80,4 +86,5 @@ def has_data(directory: Path) -> bool:
 
 def is_on_volume(directory: Path) -> bool:
     """True if the directory, which need not exist, lies outside the container's own file system."""
+    # Leave out the last parent, /, which is always a mount point.
     return any(map(os.path.ismount, (directory, *directory.parents)[:-1]))

@@ -42,7 +42,7 @@ class TurnClock:
         self._is_woken = False
         self._turn()
 
-    def passed_ticks(self) -> int:
+    def take_elapsed_ticks(self) -> int:
         """Return the ticks since the last call."""
         now = current_time()
         late_s = now - self._due_at
@@ -57,8 +57,8 @@ class TurnClock:
 
     def on_turn_ended(self, raft_due_ticks: int, reads_due_at: float) -> None:
         """Set the deadline of the next turn."""
-        # Wake soon after the next heartbeat is due, so that `passed_ticks` can tell a late turn from a long
-        # sleep.
+        # Wake soon after the next heartbeat is due, so that `take_elapsed_ticks` can tell a late turn from a
+        # long sleep.
         ticks = min(raft_due_ticks, self._config.idle_heartbeat_ticks + self._config.heartbeat_ticks)
         self._due_at = self.ticked_at + ticks * self._config.tick_ms / 1000
         if not self._is_woken:
@@ -68,18 +68,22 @@ class TurnClock:
 class ClusterClock:
     """Cluster time: the clock of leases and sessions, which all nodes share through the log.
 
-    Cluster time stops while there is no leader or the leader is paused. Each entry with commands carries its
-    leader's time; a new leader continues from the highest value in the log, using its own clock. A node never
-    continues from a time that it reached in an earlier term, because the leaders in between did not know that
-    time. So since any committed entry was proposed, no more cluster time has passed than real time. Long
-    leases rely on that.
+    Cluster time stops while there is no leader or the leader's process is paused. Each entry with commands
+    carries its leader's time; a new leader continues from the highest value in the log, using its own clock.
+    A node never continues from a time that it reached in an earlier term, because the leaders in between did
+    not know that time. Measured from the proposal of any committed entry, cluster time therefore never
+    advances more than real time. Long leases rely on that.
     """
 
     def __init__(self, logged_ms: int) -> None:
-        self._logged_ms = self._reached_ms = logged_ms
-        self._leading_since: float | None = None
-        """None unless this node leads."""
+        self._logged_ms = logged_ms
+        """The highest cluster time among the applied entries."""
+        self._base_ms = logged_ms
+        """The cluster time from which this leader counts on."""
+        self._base_running_s: float | None = None
+        """The value of `_running_s` when the cluster time was `_base_ms`. None unless this node leads."""
         self._held_s = 0.0
+        """The total length of the holds that have ended; see `set_held`."""
         self._held_since: float | None = None
 
     def start(self) -> None:
@@ -88,16 +92,17 @@ class ClusterClock:
     def advance(self, by_ms: int) -> None:
         """Jump ahead, for tests."""
         self._logged_ms += by_ms
-        self._reached_ms += by_ms
+        self._base_ms += by_ms
 
     def now_ms(self) -> int:
         """Return the cluster time. It lags, except on a leader that has applied the no-op of its term."""
-        if self._leading_since is None:  # a node may propose in the turn that elects it, before `on_elected`
+        if self._base_running_s is None:  # a node may propose in the turn that elects it, before `on_elected`
             return self._logged_ms
-        return self._reached_ms + int((self._running_s() - self._leading_since) * 1000)
+        return self._base_ms + int((self._running_s() - self._base_running_s) * 1000)
 
     def set_held(self, is_held: bool) -> None:
-        """Pause or resume the cluster time (`raftd.node.reserve`)."""
+        """Hold the cluster time, or let it run again. The leader holds it while it needs a member whose disk
+        is completely full, so that nothing falls due that would be written there (`raftd.node.reserve`)."""
         now = awake_time()
         if self._held_since is not None:
             self._held_s += now - self._held_since
@@ -109,6 +114,7 @@ class ClusterClock:
         return int((self._held_s + current_s) * 1000)
 
     def _running_s(self) -> float:
+        """Return a clock reading that advances only while this process runs and the time is not held."""
         return (self._awake.now() if self._held_since is None else self._held_since) - self._held_s
 
     def on_applied(self, logged_ms: int) -> None:
@@ -120,15 +126,15 @@ class ClusterClock:
         self._continue_from(self._logged_ms)
 
     def on_step_down(self) -> None:
-        self._leading_since = None
+        self._base_running_s = None
 
-    def on_term_began(self) -> None:
+    def on_noop_applied(self) -> None:
         """Catch up with the log's time, now that this term's no-op and all earlier entries are applied."""
         self._continue_from(max(self.now_ms(), self._logged_ms))
 
     def _continue_from(self, reached_ms: int) -> None:
-        self._reached_ms = reached_ms
-        self._leading_since = self._running_s()
+        self._base_ms = reached_ms
+        self._base_running_s = self._running_s()
 
 
 class QuorumWatch:

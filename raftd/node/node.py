@@ -586,7 +586,7 @@ class Node:
 
     def _step_raft(self) -> None:
         """Give Raft the inputs that have arrived, and the time that has passed."""
-        ticks = self._clock.passed_ticks()
+        ticks = self._clock.take_elapsed_ticks()
         # A leader's inputs may have been waiting since its last turn (`Raft.can_defer`), so its clock
         # advances after them. Any other node's inputs are new, so its clock advances first: a backdated
         # heartbeat would shorten the election timeout, and a backdated PreVote would seem premature.
@@ -702,7 +702,7 @@ class Node:
         elif entry.kind is EntryKind.NOOP:
             self._settled_term = entry.term
             if self.is_leader:
-                self._cluster_clock.on_term_began()
+                self._cluster_clock.on_noop_applied()
                 if entry.term == self.soft_state.term:
                     self._evaluator.on_elected()
         for bug in applied.bugs:

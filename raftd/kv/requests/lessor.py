@@ -2,8 +2,8 @@
 
 The countdown is not replicated. The leader keeps it, answers keepalives, and proposes LEASE_EXPIRE when a
 lease runs out. For the sake of later leaders it also proposes LEASE_CHECKPOINT, whose request is the ids of
-the long leases that it has renewed, 8 bytes each (`raftd.duties.leases`). Until the first checkpoint, the
-rows of leases keep the form that they have in table formats below 12.
+the long leases that it has renewed, 8 bytes each (`raftd.duties.leases`). A lease is *long* if its TTL
+exceeds SHORT_TTL_MAX_S.
 """
 
 from collections.abc import Iterable
@@ -40,15 +40,19 @@ class Lessor:
         self._limits = limits
         self.changes: list[LeaseChange] = []
 
-    def grant(self, request: rpc_pb2.LeaseGrantRequest, grant: int) -> rpc_pb2.LeaseGrantResponse:
-        """Grant a lease. `request` has passed `check_lease_grant`, and its ID is set."""
+    def grant(self, request: rpc_pb2.LeaseGrantRequest, grant_number: int) -> rpc_pb2.LeaseGrantResponse:
+        """Grant a lease. `request` has passed `check_lease_grant`. `grant_number` is the request's position
+        in the log, which tells this lease from earlier ones with the same id."""
+        # The proposing node replaces an id of 0 by a random one. No lease can have that id, as in etcd.
         if request.ID == 0:
             raise LEASE_NOT_FOUND.status()
         if find_lease(self._transaction, request.ID) is not None:
             raise LEASE_EXISTS.status()
         if self._state.lease_count >= self._limits.max_leases:
             raise TOO_MANY_REQUESTS.status()
-        lease = Lease(request.ID, max(request.TTL, self._limits.min_lease_ttl_s), grant)
+        lease = Lease(request.ID, max(request.TTL, self._limits.min_lease_ttl_s), grant_number)
+        # Until the first checkpoint, rows have no renewal time, as in table formats below 12, so that members
+        # of all versions store the same rows.
         if lease.is_long and self._state.has_checkpoints:
             lease = self._renewed(lease)
         save_lease(self._transaction, lease)
@@ -74,6 +78,7 @@ class Lessor:
             lease = find_lease(self._transaction, expired.id)
             if lease is not None and lease.grant == expired.grant:
                 self._remove(lease)
+                # Give the next lease's deletions a revision of their own.
                 self._store.end()
 
     def checkpoint(self, request: bytes) -> None:
@@ -126,4 +131,5 @@ def add_leases(response: rpc_pb2.LeaseLeasesResponse, ids: Iterable[int]) -> Non
     for batch in in_batches(ids, ROWS_IN_COLUMNS):
         # Parsing the serialized fields is several times as fast as adding a message for each lease.
         fields = [varint(lease_id & UNSIGNED) for lease_id in batch]
+        # Each item is the tag of `leases` and its length, and then the tag of `ID` and its value.
         response.MergeFromString(b"".join([b"\x12%c\x08%b" % (len(field) + 1, field) for field in fields]))

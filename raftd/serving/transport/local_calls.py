@@ -17,10 +17,13 @@ _OWN: Final = Method.unary("own call")
 
 
 class AwaitedCall(Call):
+    """A call that has no connection: the task that runs it gets its reply or status directly."""
+
     def __init__(self, method: Method, start: Start, metadata: Metadata, peer: str) -> None:
         super().__init__(method, start, metadata, peer)
         self.log_failure = log_unexpected
         self._account = Account()
+        """Decides when the call may execute. The base class admits every call at once."""
         self._has_concluded = trio.Event()
         self._tasks: trio.Nursery | None = None
 
@@ -33,7 +36,7 @@ class AwaitedCall(Call):
                 self._account.admit(self)
                 await self._has_concluded.wait()
             finally:
-                self.end(client_left())
+                self.end(client_left())  # this has no effect if the call has finished
 
     async def result(self, account: Account | None = None) -> Serialized:
         """Like `run`, but return the reply or raise the status."""
@@ -43,6 +46,7 @@ class AwaitedCall(Call):
         return self.reply or b""
 
     def _conclude(self) -> None:
+        # The account may withhold the result, and execute the call again later. The task then keeps waiting.
         if self._account.release(self):
             self.run_at_end()
             self._has_concluded.set()
@@ -53,7 +57,8 @@ class AwaitedCall(Call):
 
 
 def own_call(deadline: float = math.inf, user: str = "") -> Call:
-    """Return a caller for `invoke` and for handlers, which stands for this server."""
+    """Return a placeholder call for `invoke` and for handlers, when this server itself is the caller. It only
+    carries the deadline and the user, and is never run."""
     call = AwaitedCall(_OWN, lambda request, call: None, (), OWN_PEER)
     call.deadline, call.user = deadline, user
     return call

@@ -6,7 +6,8 @@ grew the database, and a truncation can be reported with a clear error. The side
 power loss its value may be too low, but never too high.
 
 Syncing a file that has grown also writes its inode and, on most file systems, the file system's own journal.
-Preallocating zeros spares the log's journal that cost: up to a third of the sync time.
+That is up to a third of the sync time. To avoid it, the journal file of the Raft log is preallocated with
+zeros.
 """
 
 import os

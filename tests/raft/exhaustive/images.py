@@ -18,7 +18,7 @@ CONSTANT = {"config", "node_id", "random", "_read"}
 TOLD = {"ignored", "resignation", "_soft_state", "_is_flushed"}
 """Only told to others, or settled whenever a Ready has been taken."""
 READS = {
-    *("_forwarded_reads", "forwarded", "_verified_index", "confirmed_round", "is_awaited"),
+    *("_forwarded_reads", "forwarded", "_verified_index", "confirmed_round", "has_waiting_clients"),
     *("reads", "log_reads", "snapshot_from"),
 }
 """Left out if nobody reads. No log is trimmed."""

@@ -50,7 +50,10 @@ def test_a_reply_that_somebody_waits_for_is_not_deferred(cluster):
     leader, index = cluster[1], cluster.put(1).index
     cluster.collect_messages()
     assert not leader.can_defer(2, AppendEntriesReply(1, True, index, 0, 0, 0))
-    assert [leader.can_defer(2, HeartbeatReply(1, 1, is_awaited)) for is_awaited in (False, True)] == [
+    assert [
+        leader.can_defer(2, HeartbeatReply(1, 1, has_waiting_clients))
+        for has_waiting_clients in (False, True)
+    ] == [
         True,
         False,
     ]

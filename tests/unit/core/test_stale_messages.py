@@ -25,11 +25,13 @@ def test_an_acknowledgement_is_not_deferred_if_it_lets_more_be_sent() -> None:
     assert answers == [False] * (len(answers) - 1) + [True]
 
 
-@pytest.mark.parametrize("is_awaited", [False, True])
-def test_an_acknowledgement_is_not_deferred_if_its_sender_awaits_the_commit(is_awaited: bool) -> None:
+@pytest.mark.parametrize("has_waiting_clients", [False, True])
+def test_an_acknowledgement_is_not_deferred_if_its_sender_awaits_the_commit(
+    has_waiting_clients: bool,
+) -> None:
     cluster = Cluster(3)
     cluster.elect(1)
-    cluster[3].set_awaited(is_awaited)
+    cluster[3].set_awaited(has_waiting_clients)
     cluster.tick(cluster.nodes[1].config.heartbeat_ticks)
     cluster.put(1)
     cluster.collect_messages()
@@ -42,4 +44,4 @@ def test_an_acknowledgement_is_not_deferred_if_its_sender_awaits_the_commit(is_a
     cluster.wire += of_third
     cluster.deliver()
     [reply] = cluster.sent(AppendEntriesReply, 3)
-    assert cluster[1].can_defer(3, reply) is not is_awaited
+    assert cluster[1].can_defer(3, reply) is not has_waiting_clients

@@ -104,13 +104,13 @@ async def test_cluster_time_continues_from_the_log_alone(autojump_clock):
     clock.start()
     clock.on_elected()
     await trio.sleep(100)
-    clock.on_term_began()
+    clock.on_noop_applied()
     clock.on_step_down()
     clock.on_applied(7000)
     await trio.sleep(100)
     assert clock.now_ms() == 7000
     clock.on_elected()
-    clock.on_term_began()
+    clock.on_noop_applied()
     assert clock.now_ms() == 7000
 
 
