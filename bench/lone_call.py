@@ -1,4 +1,4 @@
-"""Counts what each server does for the call of a lone stock client.
+"""Counts what each server does for one call of a stock client that is its only client.
 
 The servers' timers count too, so the figures rise on a slow or busy machine.
 """
@@ -53,13 +53,14 @@ async def count_lone_call(cluster: ClusterUnderTest, operation: Operation, at: s
     """Call the server with the address `at`, and return the counts by server. Raises ClusterFailed."""
     servers: list[Server] = [*cluster.record.proxies, *cluster.record.nodes]
     async with cluster.dial(at) as link:
-        await _call_in_turn(link, "put")  # to warm up, and to have something to get
+        await _call_sequentially(link, "put")  # to warm up, and to have something to get
         before = {server.pid: context_switches(server.pid) for server in servers}
-        await _call_in_turn(link, operation)
+        await _call_sequentially(link, operation)
         switches = {pid: context_switches(pid) - count for pid, count in before.items()}
-        _toggle(servers)
-        await _call_in_turn(link, operation)
-        _toggle(servers)
+        # Count the Python calls in a separate run, because recording them slows the servers down.
+        _toggle_recording(servers)
+        await _call_sequentially(link, operation)
+        _toggle_recording(servers)
     counts = {}
     for server in servers:
         calls = await _take_calls(server)
@@ -68,12 +69,12 @@ async def count_lone_call(cluster: ClusterUnderTest, operation: Operation, at: s
     return counts
 
 
-def _toggle(servers: list[Server]) -> None:
+def _toggle_recording(servers: list[Server]) -> None:
     for server in servers:
         os.kill(server.pid, call_recorder.TOGGLE)
 
 
-async def _call_in_turn(link: Link, operation: Operation) -> None:
+async def _call_sequentially(link: Link, operation: Operation) -> None:
     for number in range(CALLS):
         key = b"bench/%d" % number
         is_put = operation == "put"

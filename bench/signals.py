@@ -45,6 +45,7 @@ class _Handler:
             for callback in self.callbacks:
                 callback()
         elif time.monotonic() > self.first_at + ENDING_S:
+            # The command has had its time to finish, so let this signal kill the process.
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
         elif number == signal.SIGINT:
@@ -55,6 +56,7 @@ class _Handler:
 def at_signal(callback: Callable[[], object]) -> Iterator[None]:
     """Call back at the command's first signal, or at once if it has had one. `callback` must not block."""
     command = click.get_current_context(silent=True)
+    # Outside a command, a dummy context restores the signal handlers at the end of this block.
     with nullcontext(command) if command else click.Context(click.Command(None)) as context:
         if not isinstance(handler := signal.getsignal(signal.SIGTERM), _Handler):
             handler = _Handler(context)

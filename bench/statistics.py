@@ -20,9 +20,9 @@ PERCENTILES: tuple[tuple[Percentile, float], ...] = (
 
 
 class Distribution:
-    """Nanosecond samples in ascending order. `backlogs` are ascending ranges of further samples. They are not
-    expanded, because an overloaded run can leave more operations unsent than would fit into memory as
-    samples."""
+    """Nanosecond samples in ascending order. `backlogs` are ascending ranges of further samples: the waiting
+    times of operations that were due, but never sent. They are not expanded, because an overloaded run can
+    leave more operations unsent than would fit into memory as samples."""
 
     def __init__(self, samples: Iterable[int], backlogs: Iterable[range] = ()) -> None:
         self._samples = sorted(samples)
@@ -36,6 +36,7 @@ class Distribution:
             return self._samples[rank]
         parts: list[Sequence[int]] = [part for part in (self._samples, *self._backlogs) if part]
         values = range(min(part[0] for part in parts), max(part[-1] for part in parts) + 1)
+        # Bisect for the smallest value that has `rank + 1` samples at or below it.
         return values[
             bisect_left(values, rank + 1, key=lambda ns: sum(bisect_right(part, ns) for part in parts))
         ]
@@ -70,11 +71,11 @@ def percentile_curve_ns(samples: Sequence[int] | Distribution) -> list[tuple[flo
     out."""
     ordered = _ordered(samples)
     curve = []
-    rest = 1.0
-    while ordered and rest * len(ordered) >= 1:
-        share = 1 - rest
+    tail_share = 1.0
+    while ordered and tail_share * len(ordered) >= 1:
+        share = 1 - tail_share
         curve.append((share, milliseconds(percentile(ordered, max(share, 1 / len(ordered))))))
-        rest /= 2 ** (1 / 3)
+        tail_share /= 2 ** (1 / 3)
     if ordered:
         curve.append((1.0, milliseconds(percentile(ordered, 1))))
     return curve

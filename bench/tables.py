@@ -21,23 +21,26 @@ def aligned(header: Row, rows: Sequence[Row]) -> str:
     A table that is too wide for the terminal gets wrapped headings. If that is not enough, its remaining
     columns follow in another table.
     """
-    whole = _aligned([[heading] for heading in header], rows)
+    whole = _aligned_lines([[heading] for heading in header], rows)
     if _fits(whole):
         return whole
     headings = [
         textwrap.wrap(heading, max([_HEADING_COLUMNS, *(len(row[column]) for row in rows)]))
         for column, heading in enumerate(header)
     ]
-    shown = len(header)
-    while not _fits(part := _aligned(headings[:shown], [row[:shown] for row in rows])) and shown > 2:
-        shown -= 1
-    if shown == len(header):
+    shown_columns = len(header)
+    while (
+        not _fits(part := _aligned_lines(headings[:shown_columns], [row[:shown_columns] for row in rows]))
+        and shown_columns > 2
+    ):
+        shown_columns -= 1
+    if shown_columns == len(header):
         return part
-    rest = aligned([header[0], *header[shown:]], [[row[0], *row[shown:]] for row in rows])
+    rest = aligned([header[0], *header[shown_columns:]], [[row[0], *row[shown_columns:]] for row in rows])
     return f"{part}\n\n{rest}"
 
 
-def _aligned(headings: Sequence[Sequence[str]], rows: Sequence[Row]) -> str:
+def _aligned_lines(headings: Sequence[Sequence[str]], rows: Sequence[Row]) -> str:
     """Render a table whose headings are given as lines."""
     height = max(map(len, headings))
     top = list(zip(*([""] * (height - len(lines)) + list(lines) for lines in headings), strict=True))

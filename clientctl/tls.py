@@ -23,6 +23,7 @@ __all__ = ["Tls"]
 _TLS_HINT = "give --cacert, --cert and --key; in Python tls=Tls(cacert, cert, key)"
 _NETWORKS_HINT = "or name the networks that you trust with --plaintext-networks; in Python plaintext_networks"
 _Stamp = tuple[int, ...]
+"""Values from a file's status that change when the file does."""
 
 
 @dataclass(frozen=True, slots=True)

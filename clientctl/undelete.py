@@ -65,10 +65,10 @@ class DeletionLog:
             async for page in client.get_pages(key, range_end, keys_only=True, timeout=timeout):
                 for pair in page.kvs:
                     missing.pop(pair.key, None)
-        found = {revision: replace(deletion) for revision, deletion in self._deletions.items()}
+        copies = {revision: replace(deletion) for revision, deletion in self._deletions.items()}
         for revision in missing.values():
-            found[revision].missing += 1
-        return list(found.values())
+            copies[revision].missing += 1
+        return list(copies.values())
 
 
 async def deletions(

@@ -27,6 +27,7 @@ def make_certificates(
     try:
         certificates.init(cluster, holders, CERTIFICATE_DAYS)
     except CertificatesRefused:
+        # The directory has certificates from an earlier run.
         certificates.renew([], CERTIFICATE_DAYS)
 
 

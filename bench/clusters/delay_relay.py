@@ -37,6 +37,7 @@ def _relay_one_direction(source: socket.socket, target: socket.socket, delay_s: 
     target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     in_transit: Queue[tuple[float, bytes]] = Queue(CHUNKS_IN_FLIGHT)
     _start(_receive, source, in_transit, delay_s)
+    # Any non-empty value starts the loop. An empty chunk marks the end of the stream.
     data = b"?"
     while data:
         due_at, data = in_transit.get()

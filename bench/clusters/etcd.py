@@ -31,7 +31,7 @@ def find() -> str:
             "etcd is not on the PATH; on Debian and Ubuntu, run: sudo apt-get install etcd-server"
         )
     # A single candidate need not report its version. On a tie the first wins, as in a shell.
-    return found[0] if len(found) == 1 else max(found, key=_release)
+    return found[0] if len(found) == 1 else max(found, key=_version_numbers)
 
 
 def version(binary: str) -> str:
@@ -47,10 +47,11 @@ def version(binary: str) -> str:
     named = _NAME.fullmatch(Path(binary).name)
     if named is None or not named[1]:
         raise ClusterFailed(f"{binary} did not report its version")
-    return named[1] if "." in named[1] else ".".join(named[1])  # etcd36
+    # A name such as etcd36 stands for version 3.6.
+    return named[1] if "." in named[1] else ".".join(named[1])
 
 
-def _release(binary: str) -> tuple[int, ...]:
+def _version_numbers(binary: str) -> tuple[int, ...]:
     try:
         return tuple(map(int, re.findall(r"\d+", version(binary))))
     except ClusterFailed:

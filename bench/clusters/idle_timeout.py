@@ -19,7 +19,7 @@ def fail_after_idle(seconds: float) -> Iterator[None]:
     to do for this long. On a crowded machine they are slow but not idle, so the timeout does not expire."""
     watching = trio.CancelScope()
 
-    async def extend(scope: trio.CancelScope) -> None:
+    async def expire_when_idle(scope: trio.CancelScope) -> None:
         idle_s = 0.0
         with watching:
             while idle_s < seconds:
@@ -29,7 +29,7 @@ def fail_after_idle(seconds: float) -> Iterator[None]:
 
     with trio.fail_after(TIMEOUT_MAX_S) as scope:
         # Do not use a nursery, which would wrap the block's exceptions in a group.
-        trio.lowlevel.spawn_system_task(extend, scope)
+        trio.lowlevel.spawn_system_task(expire_when_idle, scope)
         try:
             yield
         finally:

@@ -39,14 +39,14 @@ async def until_healthy(url: str, dial: Dial = dial) -> None:
 
 
 async def _until(
-    url: str, dial: Dial, method: MethodDescriptor, request: Message, good: Callable[[Any], bool]
+    url: str, dial: Dial, method: MethodDescriptor, request: Message, is_ready: Callable[[Any], bool]
 ) -> None:
     async with dial(parse_endpoint(url)) as channel:
         while True:
             try:
-                if good(await channel.unary(method, request, timeout=CALL_TIMEOUT_S)):
+                if is_ready(await channel.unary(method, request, timeout=CALL_TIMEOUT_S)):
                     return
-            except Status as status:  # otherwise it is not up yet, or restarting
+            except Status as status:  # any other error means that the server is not up yet
                 if needs_login(status) or PERMISSION_DENIED_ERROR.matches(status):
                     raise
             await trio.sleep(RETRY_DELAY_S)

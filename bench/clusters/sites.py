@@ -36,9 +36,11 @@ def spread(cluster: ClusterRecord, round_trip_ms: float, ports: Sequence[int]) -
     relays = {str(split_address(url)[1]): str(port) for url, port in zip(urls, ports, strict=True)}
 
     def relayed(addresses: str) -> str:
+        """Replace each port in `addresses` by the port of its relay, if it has one."""
         return re.sub(r"(?<=:)\d+", lambda port: relays.get(port[0], port[0]), addresses)
 
     def rewritten(argv: tuple[str, ...]) -> tuple[str, ...]:
+        # Pair each argument with the one before it, which is its flag.
         flags = ("", *argv)
         return tuple(
             relayed(argument) if flag in _FLAGS_WITH_REMOTE_ADDRESSES else argument

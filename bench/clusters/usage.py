@@ -97,6 +97,7 @@ def _number(status: str, name: str) -> int:
 
 def _machine() -> tuple[float, float]:
     """Return the busy and total seconds of all cores."""
+    # The fields are user, nice, system, idle, iowait, irq, softirq and steal.
     times = [int(field) for field in Path("/proc/stat").read_text().splitlines()[0].split()[1:9]]
     idle = times[3] + times[4]
     return (sum(times) - idle) / _TICKS_PER_S, sum(times) / _TICKS_PER_S

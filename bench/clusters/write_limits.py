@@ -22,6 +22,7 @@ class WriteLimits:
         device = (system / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
         if not device.exists():
             raise ClusterFailed(f"--write-iops needs a directory on a disk, but {directory} is not on one")
+        # The kernel throttles whole disks, so for a partition, take the number of its disk.
         disk = ((device.parent if (device / "partition").exists() else device) / "dev").read_text().strip()
         self._root = system / "fs/cgroup"
         self._settings = {"io.max": f"{disk} wbps={BYTES_PER_S} wiops={writes_per_s}"}

@@ -29,12 +29,12 @@ from bench.live.options import (
     SSH_OPTIONS,
     FaultChoice,
     LiveOptions,
-    faults_by_signal,
     flags_on_command_line,
     forwarded_flags,
     is_started_over_ssh,
     operator_of,
-    refuse,
+    refuse_if_typed,
+    selected_signal_faults,
 )
 from bench.live.over_ssh import Order, run_over_ssh
 from bench.model.measure import MeasureDocument, MeasureFlags
@@ -177,17 +177,19 @@ def measure(json_path: Path | None, html_path: Path | None, **flags: Unpack[_Opt
 def _check_combination(flags: _Options) -> None:
     if flags["local"]:
         conflicting_parameters = ("setup_directory", "failover", "yes", "cues", *SERVER_PARAMETERS)
-        refuse(
+        refuse_if_typed(
             "cannot be used with --local, which starts its own cluster and kills its leader",
             *conflicting_parameters,
         )
         return
-    refuse("needs --local", "directory", "tls")
+    refuse_if_typed("needs --local", "directory", "tls")
     if flags["setup_directory"]:
-        refuse("cannot be used with --dir, which uses the client machine's settings", *SERVER_PARAMETERS)
+        refuse_if_typed(
+            "cannot be used with --dir, which uses the client machine's settings", *SERVER_PARAMETERS
+        )
     else:
-        refuse("needs --dir, the directory of `clientctl setup`", "yes")
-        refuse("needs --dir or --local; to cause the fault yourself, use --failover", "wanted")
+        refuse_if_typed("needs --dir, the directory of `clientctl setup`", "yes")
+        refuse_if_typed("needs --dir or --local; to cause the fault yourself, use --failover", "wanted")
 
 
 def _failure_reason(document: MeasureDocument, min_rate: float | None) -> str | None:
@@ -218,7 +220,7 @@ def _measure_over_ssh(flags: _Options) -> MeasureDocument:
     ]
     if not flags["wanted"]:
         arguments += forwarded_flags(flags, "trials")
-    faults = faults_by_signal(flags["wanted"])
+    faults = selected_signal_faults(flags["wanted"])
     trials = flags["trials"] or config.OVER_SSH_TRIALS
     order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
     return cast(MeasureDocument, in_current_form(run_over_ssh(order), "the client machine's result"))
@@ -304,7 +306,7 @@ async def _measure_local_cluster(workload: Workload, document: MeasureDocument, 
 
             async def fail_leaders(chosen_workload: Workload, on_trial: OnTrial) -> None:
                 exit_watch_scope.cancel()
-                for name in faults_by_signal(flags["wanted"] or "kill"):
+                for name in selected_signal_faults(flags["wanted"] or "kill"):
                     fault = SIGNAL_FAULTS[name]
                     async with failover_run(
                         cluster, fault, protocol=chosen_workload.protocol, with_logs=True

@@ -1,4 +1,4 @@
-"""Summarizes the samples of a load for a document."""
+"""Summarizes the samples of a load for its saved JSON result."""
 
 from typing import Any
 
@@ -15,7 +15,8 @@ def load_figures(result: LoadResult[Any]) -> LoadFigures:
 
 
 def round_figures(result: LoadResult[Any]) -> Generated:
-    """Return the same in the form that a comparison's rounds share with external generators."""
+    """Return the measurements of one round of `compare`, in the form that external generators' results have
+    too."""
     generator = _generator(result)
     return {
         **_samples(result.recording),

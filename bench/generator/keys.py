@@ -35,12 +35,12 @@ def chooser(
         return _zipfian(key_space, source)
     position = first - step
 
-    def following() -> int:
+    def next_in_order() -> int:
         nonlocal position
         position += step
         return position % key_space
 
-    return following
+    return next_in_order
 
 
 def _zipfian(key_space: int, source: random.Random) -> Callable[[], int]:
@@ -49,15 +49,15 @@ def _zipfian(key_space: int, source: random.Random) -> Callable[[], int]:
     theta = ZIPFIAN_EXPONENT
     zeta = _zeta(key_space, theta)
     alpha = 1 / (1 - theta)
-    second = 1 + 0.5**theta
-    eta = (1 - (2 / key_space) ** (1 - theta)) / (1 - second / zeta) if key_space > 2 else 0.0
+    zeta_of_two = 1 + 0.5**theta
+    eta = (1 - (2 / key_space) ** (1 - theta)) / (1 - zeta_of_two / zeta) if key_space > 2 else 0.0
 
     def draw() -> int:
         drawn = source.random()
         scaled = drawn * zeta
         if scaled < 1:
             rank = 0
-        elif scaled < second or key_space <= 2:
+        elif scaled < zeta_of_two or key_space <= 2:
             rank = min(1, key_space - 1)
         else:
             rank = min(int(key_space * (eta * drawn - eta + 1) ** alpha), key_space - 1)

@@ -28,15 +28,16 @@ class Progress:
         self._stream = stream or sys.stderr
         self._redraws = self._stream.isatty()
         self._every_s = PROGRESS_INTERVAL_S if self._redraws else PLAIN_PROGRESS_INTERVAL_S
-        self._begin = self._shown_at = time.monotonic()
+        self._started_at = self._shown_at = time.monotonic()
         self._operations = self._errors = 0
+        """The counts since the line was last shown."""
         self._all_operations = self._all_errors = 0
         self._p99_ms = 0.0
 
     def take(self, interval: Interval) -> None:
-        if interval.load_began is not None and interval.load_began > self._begin:
+        if interval.load_began is not None and interval.load_began > self._started_at:
             # The time that the generator processes needed to start is not part of the load.
-            self._begin = self._shown_at = interval.load_began
+            self._started_at = self._shown_at = interval.load_began
         self._operations += interval.operations
         self._errors += interval.errors
         self._all_operations += interval.operations
@@ -51,7 +52,7 @@ class Progress:
         line = (
             f"{self._what}: {rate:,.0f} ops/s, "
             + (f"p99 {self._p99_ms:.1f} ms, " if self._p99_ms else "")
-            + f"{self._all_errors} errors{self._left(now, rate)}"
+            + f"{self._all_errors} errors{self._time_left_text(now, rate)}"
         )
         self._stream.write(f"\r{line}\x1b[K" if self._redraws else f"{line}\n")
         self._stream.flush()
@@ -59,9 +60,9 @@ class Progress:
         self._p99_ms = 0.0
         self._shown_at = now
 
-    def _left(self, now: float, rate: float) -> str:
+    def _time_left_text(self, now: float, rate: float) -> str:
         if self._seconds is not None:
-            return f", {max(0.0, self._seconds - (now - self._begin)):.0f} s left"
+            return f", {max(0.0, self._seconds - (now - self._started_at)):.0f} s left"
         if self._total is not None and rate:
             return f", {max(0.0, (self._total - self._all_operations) / rate):.0f} s left"
         return ""
@@ -79,22 +80,23 @@ class StepProgress:
 
     def __init__(self, planned_s: float, stream: TextIO | None = None) -> None:
         self._left_s = planned_s
+        """The planned time of the current and all later steps. `_done_s` is that of the finished steps."""
         self._done_s = 0.0
         self._step_s = 0.0
         self._stream = stream or sys.stderr
-        self._begin: float | None = None
+        self._started_at: float | None = None
         self._live: Progress | None = None
 
     def step(self, what: str, planned_s: float) -> None:
         """Finish the previous step, and start this one."""
         self.close()
         now = time.monotonic()
-        self._begin = now if self._begin is None else self._begin
+        self._started_at = now if self._started_at is None else self._started_at
         self._done_s += self._step_s
         self._left_s -= self._step_s
         self._step_s = planned_s
         # Blend in the planned pace, because the first steps may be too short to extrapolate from.
-        pace = (now - self._begin + ESTIMATE_WEIGHT_S) / (self._done_s + ESTIMATE_WEIGHT_S)
+        pace = (now - self._started_at + ESTIMATE_WEIGHT_S) / (self._done_s + ESTIMATE_WEIGHT_S)
         self._stream.write(f"{what}  [{_duration(max(planned_s, self._left_s) * pace)} left]\n")
         self._stream.flush()
         if self._stream.isatty():

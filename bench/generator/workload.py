@@ -24,8 +24,8 @@ class Workload:
     """The parameters of a run. Times are in seconds, and exactly one of `seconds` and `total` is set. `rate`
     is operations per second across all processes, or None for a closed loop. `clients` and `connections` are
     those of this process, which is number `worker` of `workers` (0 of 1 for the whole run). For `watch`, the
-    clients are watchers, `rate` is the single writer's, and `token` separates its keys from other runs'.
-    All keys are below `prefix`. The run ends early after `writes_max` puts."""
+    clients are watchers, `rate` is the single writer's, and `token` is a part of the keys that separates them
+    from those of other runs. All keys are below `prefix`. The run ends early after `writes_max` puts."""
 
     DEFAULT_PREFIX: ClassVar[str] = "bench/"
 

@@ -26,35 +26,35 @@ class Reading(NamedTuple):
 
 async def take_reading(workload: Workload) -> Reading:
     async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
-        found = await fetch_cluster_status(client, waits_for_down_servers=False)
+        status = await fetch_cluster_status(client, waits_for_down_servers=False)
     own = await trio.to_thread.run_sync(own_resources)
     times = os.times()
     own.process_cpu_s += times.children_user + times.children_system
-    return Reading(found, resources_in(found) | {GENERATOR: own})
+    return Reading(status, resources_in(status) | {GENERATOR: own})
 
 
-def _proxies(found: ClusterStatus) -> list[tuple[str, ServerReport]]:
+def _proxies(status: ClusterStatus) -> list[tuple[str, ServerReport]]:
     """Return each proxy's report with its name, or with its address if it has no name of its own."""
-    names = Counter(report.name for report in found.proxies.values())
+    names = Counter(report.name for report in status.proxies.values())
     return [
         (report.name if report.name and names[report.name] == 1 else f"proxy {endpoint}", report)
-        for endpoint, report in sorted(found.proxies.items())
+        for endpoint, report in sorted(status.proxies.items())
     ]
 
 
-def _servers(found: ClusterStatus) -> Iterator[tuple[str, ServerReport]]:
-    """Yield each server's name and report. The proxyd behind one NGINX are numbered."""
-    yield from ((name, report) for name, report in found.servers() if report.table.member_id)
-    for name, answering in _proxies(found):
+def _servers(status: ClusterStatus) -> Iterator[tuple[str, ServerReport]]:
+    """Yield each server's name and report. Several proxyd processes behind one NGINX are numbered."""
+    yield from ((name, report) for name, report in status.servers() if report.table.member_id)
+    for name, answering in _proxies(status):
         reports = sorted([answering, *answering.siblings], key=lambda report: report.listen_address)
         for number, report in enumerate(reports, 1):
             yield f"{name} #{number}" if answering.siblings else name, report
 
 
-def resources_in(found: ClusterStatus) -> dict[str, ServerResources]:
+def resources_in(status: ClusterStatus) -> dict[str, ServerResources]:
     """Return the figures of each server, and of the NGINX in front of proxies, by name."""
-    resources = {name: report.resources for name, report in _servers(found)}
-    for name, report in _proxies(found):
+    resources = {name: report.resources for name, report in _servers(status)}
+    for name, report in _proxies(status):
         if report.resources.HasField("nginx_cpu_s"):
             nginx = resources[f"NGINX at {name}"] = ServerResources()
             nginx.CopyFrom(report.resources)
@@ -62,13 +62,14 @@ def resources_in(found: ClusterStatus) -> dict[str, ServerResources]:
     return resources
 
 
-def described(found: ClusterStatus) -> Cluster:
-    nodes = [report.node for report in found.nodes.values()]
+def described(status: ClusterStatus) -> Cluster:
+    """Return the description of the cluster that is saved with a result."""
+    nodes = [report.node for report in status.nodes.values()]
     return {
-        "members": [member.name for member in found.members],
-        "proxies": len(found.proxies),
-        "nginx": any(report.resources.HasField("nginx_cpu_s") for report in found.proxies.values()),
-        "releases": sorted({report.release for _, report in found.servers() if report.release}),
+        "members": [member.name for member in status.members],
+        "proxies": len(status.proxies),
+        "nginx": any(report.resources.HasField("nginx_cpu_s") for report in status.proxies.values()),
+        "releases": sorted({report.release for _, report in status.servers() if report.release}),
         "used_bytes": max((node.used_bytes for node in nodes), default=None),
         "sync_p99_ms": max((node.sync_us / 1000 for node in nodes), default=None),
         "round_trip_ms": max((node.round_trip_us / 1000 for node in nodes), default=None),
@@ -79,7 +80,7 @@ def described(found: ClusterStatus) -> Cluster:
                 memory_bytes=report.resources.memory_bytes,
                 compiled=report.resources.is_compiled if report.HasField("resources") else None,
             )
-            for name, report in _servers(found)
+            for name, report in _servers(status)
         ],
     }
 
@@ -91,7 +92,7 @@ def machines(before: Reading, after: Reading) -> list[Machine]:
     for name, resources in before.resources.items():
         if resources.machine:
             programs.setdefault(resources.machine, []).append(name)
-    found = []
+    shares = []
     for machine, names in programs.items():
         pairs = [(before.resources[name], after.resources.get(name, ServerResources())) for name in names]
         if any(last.machine != machine or last.process_cpu_s < first.process_cpu_s for first, last in pairs):
@@ -100,5 +101,5 @@ def machines(before: Reading, after: Reading) -> list[Machine]:
         first, last = pairs[0]
         other_s = max(0.0, last.machine_busy_s - first.machine_busy_s - own_s)
         if total_s := last.machine_total_s - first.machine_total_s:
-            found.append(Machine(programs=names, other_cpu_share=round(other_s / total_s, 3)))
-    return found
+            shares.append(Machine(programs=names, other_cpu_share=round(other_s / total_s, 3)))
+    return shares

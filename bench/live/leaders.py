@@ -42,27 +42,30 @@ async def check_survives_failure(workload: Workload) -> None:
 async def leader_of_whole_cluster(client: Client) -> Leader | str:
     """Return the leader if all members that can be asked follow it, and otherwise a phrase that completes
     "Waiting for"."""
-    found = await fetch_cluster_status(client)
-    if (leader := found.leader) is not None:
+    cluster = await fetch_cluster_status(client)
+    if (leader := cluster.leader) is not None:
         following = {
-            member for member, report in found.nodes.items() if report.table.leader == leader.table.member_id
+            member
+            for member, report in cluster.nodes.items()
+            if report.table.leader == leader.table.member_id
         }
-        if absent := [found.name_of(member.id) for member in found.members if member.id not in following]:
+        if absent := [cluster.name_of(member.id) for member in cluster.members if member.id not in following]:
             return f"{', '.join(absent)} to run"
-        (member,) = (member for member in found.members if member.id == leader.table.member_id)
-        return Leader(member.id, leader.table.term, member.name, ", ".join(member.client_urls), True)
-    if found.members:
+        (member,) = (member for member in cluster.members if member.id == leader.table.member_id)
+        return Leader(member.id, leader.table.term, member.name, ", ".join(member.client_urls), is_raftd=True)
+    if cluster.members:
         return "a leader"
-    try:  # an etcd
+    try:  # etcd sends no reports, so ask each endpoint for its status
         statuses = [await client.status(endpoint) for endpoint in client.endpoints]
         members = (await client.member_list()).members
     except KeyValueError as error:
         return f"all endpoints ({error})"
-    named = [member for member in members if {member.ID} == {status.leader for status in statuses}]
+    # The result is empty unless all endpoints name the same leader.
+    leaders = [member for member in members if {member.ID} == {status.leader for status in statuses}]
     term = max(status.raftTerm for status in statuses)
     return (
-        Leader(named[0].ID, term, named[0].name, ", ".join(named[0].clientURLs), False)
-        if named
+        Leader(leaders[0].ID, term, leaders[0].name, ", ".join(leaders[0].clientURLs), is_raftd=False)
+        if leaders
         else "a leader"
     )
 

@@ -13,8 +13,9 @@ from clientctl.cli.options import combined
 
 ALL: Final = "all"
 SYNONYMS: Final = {"stop": "term", "freeze": "pause"}
+"""For each fault that --fault spells differently: its name in saved results."""
 BY_SIGNAL: Final = ("kill", "term", "pause")
-"""The faults that take only a signal, and so can also be caused on other machines."""
+"""The faults that are caused just by sending a signal, and so can also be caused on other machines."""
 
 SSH_OPTIONS = combined(
     click.option(
@@ -55,16 +56,19 @@ class FaultChoice(click.Choice[str]):
         return super().convert(display_name(value), param, ctx)
 
 
-def faults_by_signal(wanted: str | None) -> list[str]:
+def selected_signal_faults(wanted: str | None) -> list[str]:
     """Return the faults that --fault selects for a running cluster. Raises UsageError for a partition."""
     if wanted == "partition":
         raise click.UsageError("--fault partition only works on a cluster that this command starts")
-    return [] if wanted is None else list(BY_SIGNAL) if wanted == ALL else [SYNONYMS.get(wanted, wanted)]
+    if wanted is None:
+        return []
+    return list(BY_SIGNAL) if wanted == ALL else [SYNONYMS.get(wanted, wanted)]
 
 
 def operator_of(cues: str) -> tuple[Operator, list[str]]:
-    """Return who causes the faults, and the faults' names. With --cues, the `raftd-bench` that has started
-    this one over SSH causes them. Otherwise a person does."""
+    """Return who causes the faults, and the faults' names. With --cues, this process prints a *cue* when a
+    fault is due, and the `raftd-bench` that has started it over SSH causes the fault. Otherwise a person
+    causes a fault of any kind, which is recorded as OBSERVED."""
     return (Cues(), cues.split(",")) if cues else (Person(), [OBSERVED])
 
 
@@ -80,17 +84,18 @@ def flags_on_command_line(*names: str) -> list[str]:
 
 
 def is_started_over_ssh() -> bool:
-    """True if `--dir` has started this command on a client machine. The caller shows the results."""
+    """True if `--dir` has started this command on a client machine. The `raftd-bench` that has started it
+    shows the results."""
     return bool(flags_on_command_line("cues"))
 
 
-def refuse(reason: str, *names: str) -> None:
+def refuse_if_typed(reason: str, *names: str) -> None:
     """Raise UsageError if one of these parameters is on the command line."""
     if flags := flags_on_command_line(*names):
         raise click.UsageError(f"{flags[0]} {reason}")
 
 
-def forwarded_flags(flags: Mapping[str, object], *names: str) -> list[str]:
+def forwarded_flags(values: Mapping[str, object], *names: str) -> list[str]:
     """Return the arguments that forward the named parameters to another `raftd-bench`, if the user has typed
     them."""
-    return [f"{flag}={flags[name]}" for name in names for flag in flags_on_command_line(name)]
+    return [f"{flag}={values[name]}" for name in names for flag in flags_on_command_line(name)]

@@ -33,14 +33,14 @@ def check_space(needed: int, allowed: int, remedy: str) -> None:
 async def _headroom_bytes(client: Client) -> int:
     """Return how much the data of the fullest member can grow."""
     nodes = (await fetch_cluster_status(client, waits_for_down_servers=False)).nodes.values()
-    found = [report.node.headroom_bytes for report in nodes if report.HasField("node")]
-    if found:
-        return min(found)
+    headrooms = [report.node.headroom_bytes for report in nodes if report.HasField("node")]
+    if headrooms:
+        return min(headrooms)
     # etcd sends no reports, so ask each endpoint for its status.
     for endpoint in client.endpoints:
         if await client.race.is_down(endpoint):
             continue
         with suppress(KeyValueError):
             status = await client.status(endpoint)
-            found.append((status.dbSizeQuota or config.ETCD_QUOTA_BYTES) - status.dbSize)
-    return min(found, default=config.UNKNOWN_HEADROOM_BYTES)
+            headrooms.append((status.dbSizeQuota or config.ETCD_QUOTA_BYTES) - status.dbSize)
+    return min(headrooms, default=config.UNKNOWN_HEADROOM_BYTES)

@@ -1,4 +1,4 @@
-"""The parts that several kinds of document have."""
+"""The types that several kinds of *document* share. A document is the JSON result that a command saves."""
 
 from typing import Literal, TypedDict
 
@@ -7,7 +7,7 @@ Percentile = Literal["p50", "p90", "p99", "p999", "p9999", "mean", "max"]
 Latencies = dict[Percentile, float | None]
 """In milliseconds; None if nothing was measured."""
 COMMON_PERCENTILES: tuple[Percentile, ...] = ("p50", "p90", "p99", "p999", "max")
-"""Those that external load generators report too."""
+"""The percentiles that external load generators report too."""
 Errors = dict[str, int]
 """How often each error occurred, by its text."""
 
@@ -54,7 +54,8 @@ class Document[Flags](Heading[Flags]):
 
 
 class Headline(TypedDict):
-    """The medians of the task that `headline` names, and the errors of all tasks."""
+    """The main figures of a comparison: the medians of the workload whose name is in `headline`, and the
+    errors of all workloads."""
 
     headline: str
     ops_per_s: float | None
@@ -63,7 +64,8 @@ class Headline(TypedDict):
 
 
 class Spread(TypedDict):
-    """A time in milliseconds over several trials, of which `seen` have observed it."""
+    """The distribution of a duration over several trials, in milliseconds. `seen` is the number of trials in
+    which it could be measured."""
 
     p50: float | None
     p95: float | None

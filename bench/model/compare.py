@@ -1,4 +1,5 @@
-"""The rounds and the document of `compare`."""
+"""The types of the JSON result that `raftd-bench compare` saves. It runs each *task* (a workload) in several
+rounds, on each *access path* (a system and the way to it, such as raftd through its proxy)."""
 
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
@@ -9,8 +10,9 @@ from bench.model.load import Samples
 
 
 class Generated(Samples):
-    """The samples of one load. `generator` is "python" or "compiled". Only the Python generator reports its
-    shares of a core."""
+    """The samples of one load. `generator` is "python" or "compiled". `limited` is True if the generator, and
+    not the server, limited the rate. Only the Python generator reports the shares of time in which it ran and
+    waited for a core."""
 
     generator: str
     limited: bool
@@ -19,7 +21,7 @@ class Generated(Samples):
 
 
 class Cost(TypedDict, total=False):
-    """What the servers used for a load."""
+    """What the servers used for a load. CPU times are per 1,000 operations."""
 
     cpu_s_per_1000: float | None
     busiest_cpu_s_per_1000: float | None
@@ -28,7 +30,7 @@ class Cost(TypedDict, total=False):
     machine_busy: float | None
     compactions: int
     compaction_catch_up_s: float
-    """These two are only in the row with compaction."""
+    """This and `compactions` are present only for the task that compacts."""
 
 
 class Round(TypedDict):
@@ -47,6 +49,8 @@ class Run(Round, Generated, Cost):
 
 
 class PathFailovers(FaultFigures):
+    """The failover trials of one access path, at `rate` writes per second."""
+
     title: str
     rate: float
 
@@ -77,6 +81,8 @@ class Selection(TypedDict):
 
 
 class Delays(TypedDict, total=False):
+    """The simulated delays of the disk and the network, if any."""
+
     sync_delay_ms: int
     lmdb_sync_undelayed: bool
     """Only in converted results of 0.5.0 and earlier, whose delay missed LMDB's second sync."""

@@ -1,4 +1,4 @@
-"""The figures of failovers, and the document of `failover`."""
+"""The types of failover results, and of the JSON result that `raftd-bench failover` saves."""
 
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
@@ -8,8 +8,8 @@ from bench.model.common import Document, Errors, Latencies, Spread
 
 
 class TrialFigures(TypedDict):
-    """Moments count from the fault or, on a running cluster, from the last write before it. None marks a step
-    that was not observed."""
+    """One failover. Times count from the fault or, on a cluster that raftd-bench has not started, from the
+    last write before the fault. None marks a step that was not observed."""
 
     number: int
     leader: str
@@ -39,10 +39,13 @@ class Totals(TypedDict):
     refused: int
     unknown_done: int
     unknown_not_done: int
+    """This and `unknown_done` count the writes with an unknown outcome, by whether they took effect."""
     problems: list[str]
 
 
 class FaultFigures(Totals):
+    """All trials of one fault."""
+
     summary_ms: dict[str, Spread]
     trials: list[TrialFigures]
 
@@ -64,6 +67,8 @@ class FailoverFlags(TypedDict):
 
 
 class PeerFailovers(TypedDict):
+    """The same trials on etcd, for comparison."""
+
     version: str
     faults: dict[str, FaultFigures]
 

@@ -1,4 +1,5 @@
-"""The figures of one load, and the documents of `put`, `get`, `mixed`, `watch` and `kubernetes`."""
+"""The types of one load's figures, and of the JSON results of `put`, `get`, `mixed`, `watch` and
+`kubernetes`."""
 
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
@@ -8,6 +9,8 @@ from bench.model.common import Document, Errors, Latencies
 
 
 class Second(TypedDict):
+    """The figures of one second of a load."""
+
     second: int
     operations: int
     errors: int
@@ -31,11 +34,13 @@ class Samples(Outcomes):
 
     ops_per_s: float
     unsent: int
+    """At a fixed rate: the operations that were due, but never sent because all clients were waiting."""
     keys_not_found: NotRequired[int]
     delayed: NotRequired[int]
+    """At a fixed rate: the operations that were sent late for the same reason."""
     warmup_operations: NotRequired[int]
     late_operations: NotRequired[int]
-    """Those of `operations` that were answered after `duration_s`, and so are not part of the rate."""
+    """How many of the `operations` were answered after `duration_s`, and so are not part of the rate."""
     duration_s: NotRequired[float]
     service_latency_ms: NotRequired[Latencies]
     in_flight_at_end: NotRequired[int]

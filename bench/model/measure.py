@@ -1,4 +1,4 @@
-"""The document of `measure`."""
+"""The types of the JSON result that `raftd-bench measure` saves."""
 
 from collections.abc import Sequence
 from typing import TypedDict
@@ -10,7 +10,7 @@ from bench.model.load import LoadFigures
 
 
 class Step(LoadFigures):
-    """One load: at a fixed `rate`, or with None as fast as the clients get answers."""
+    """One run of one operation: at a fixed `rate`, or with None as fast as the clients get answers."""
 
     operation: str
     clients: int
@@ -18,7 +18,7 @@ class Step(LoadFigures):
 
 
 class MinRate(Step):
-    """The puts that --min-rate has offered."""
+    """The run that tests whether the cluster sustains the puts per second that --min-rate demands."""
 
     kept_up: bool
 
@@ -38,22 +38,26 @@ class MeasureFlags(TypedDict):
     user: str
     protocol: str
     p99_ms: float | None
-    """None in a converted result of 0.5.0 or earlier."""
+    """The latency goal (--p99). None in a converted result of 0.5.0 or earlier."""
     min_rate: float | None
     local: bool
 
 
 class MeasureDocument(Document[MeasureFlags]):
     failure: str
+    """The error that ended the measurement early; empty if there was none."""
     cluster: Cluster
     runs: list[Step]
-    """The light loads, which have a rate, and the short steps."""
+    """The runs at a low, fixed rate, and the short runs without a rate that search for the number of
+    clients."""
     throughput: dict[str, Step]
-    """The long run of each operation."""
+    """For each operation, the long run with that number of clients."""
     half_load: dict[str, Step]
-    """Half of that throughput, on schedule."""
+    """For each operation, a run at a fixed rate of half its throughput."""
     min_rate: MinRate | None
     faults: dict[str, FaultFigures]
+    """The results of the failover trials, by the name of the fault."""
     problems: list[str]
+    """The writes that those trials found lost or applied twice."""
     machines: list[Machine]
     """Empty if the loads were interrupted."""

@@ -56,6 +56,7 @@ def command_line() -> list[str]:
     """Return this process's command, without the password of --user."""
     arguments = sys.argv[1:]
     for number, argument in enumerate(arguments):
+        # `sys.argv` is longer by one, so `sys.argv[number]` is the argument before this one.
         if argument.startswith("--user=") or sys.argv[number] == "--user":
             arguments[number] = argument.partition(":")[0]
     return ["raftd-bench", *arguments]

@@ -1,4 +1,4 @@
-"""Selects the runs of a `measure` document, and judges their errors and --min-rate."""
+"""Selects runs from the result of `raftd-bench measure`, and judges their errors and --min-rate."""
 
 from collections import Counter
 from typing import Final, NamedTuple
@@ -13,6 +13,7 @@ _TOO_MANY_REQUESTS: Final = CODE_NAMES[RESOURCE_EXHAUSTED]
 
 
 def light_loads(document: MeasureDocument) -> list[Step]:
+    """Return the runs at a low, fixed rate, which measure the latency."""
     return [run for run in document["runs"] if run["rate"]]
 
 
@@ -22,10 +23,12 @@ def light_puts(document: MeasureDocument) -> Step | None:
 
 
 def scheduled_loads(document: MeasureDocument) -> list[Step]:
+    """Return all runs that had a fixed rate."""
     return [*light_loads(document), *document["half_load"].values(), *filter(None, [document["min_rate"]])]
 
 
 def short_steps(document: MeasureDocument, operation: str) -> list[Step]:
+    """Return the short runs that searched for the number of clients."""
     return [run for run in document["runs"] if not run["rate"] and run["operation"] == operation]
 
 
@@ -40,7 +43,8 @@ def is_refusal(error: str) -> bool:
 
 
 def unexpected_errors(document: MeasureDocument) -> Counter[str]:
-    """Count the loads' errors, except the refusals in short steps with more clients than were then chosen."""
+    """Count the loads' errors, except the refusals that the search provoked by trying more clients than it
+    then chose."""
     errors = errors_of(all_loads(document))
     for operation in OPERATIONS:
         long_run = document["throughput"].get(operation)

@@ -18,13 +18,13 @@ COLOURS = {
     "etcd": "#d62728",
     "third": "#ff7f0e",
 }
-CLOSED = "put, 64 clients"
+CLOSED_LOOP_TASK = "put, 64 clients"
 
 
 def plot_compare(document: CompareResults, path: Path) -> None:
     figure, ((rates, latencies), (percentiles, open_loop), *rows) = new_figure(2, rows=5)
     draw_puts(rates, latencies, document)
-    _draw_percentiles(percentiles, document, CLOSED)
+    _draw_percentiles(percentiles, document, CLOSED_LOOP_TASK)
     _draw_percentiles(open_loop, document, EQUAL_RATE.name)
     unused = [axes for row in rows for axes in row]
     _draw_reads(unused.pop(0), document)

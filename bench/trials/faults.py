@@ -12,7 +12,7 @@ _DISPLAY_NAMES = {"term": "stop", "pause": "freeze"}
 
 
 def display_name(fault: str) -> str:
-    """Return a fault's name in flags and messages, given its name in documents."""
+    """Return a fault's name in flags and messages, given its name in saved results."""
     return _DISPLAY_NAMES.get(fault, fault)
 
 

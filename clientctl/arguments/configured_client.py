@@ -11,7 +11,7 @@ from clientctl.arguments.flags_and_toml import DEFAULT_ENDPOINTS, name_and_passw
 from clientctl.arguments.precedence import choose_settings, find_sources
 from clientctl.tls import Tls
 
-_USED: Final = (
+_CLIENT_SETTINGS: Final = (
     *("endpoints", "timeout", "dial_timeout", "user", "password"),
     *("cacert", "cert", "key", "insecure_transport", "discovery_srv", "plaintext_networks"),
 )
@@ -40,16 +40,16 @@ def arguments_of(
     tls = Tls(*(values.get(name, "") for name in ("cacert", "cert", "key")))
     if not (values.get("insecure_transport", True) or tls):
         raise ValueError("insecure-transport is false, but no certificates are set: set cacert")
-    name, configured = name_and_password(values.get("user", ""), values.get("password", ""))
-    password = password or configured or ""
-    if name and not password and configured is None:
+    name, configured_password = name_and_password(values.get("user", ""), values.get("password", ""))
+    password = password or configured_password or ""
+    if name and not password and configured_password is None:
         raise ValueError(f"user {name!r} needs a password: set CLIENTCTL_PASSWORD, or pass password=")
     return Arguments(
         endpoints=values.get("endpoints", DEFAULT_ENDPOINTS),
         timeout=values.get("timeout", TIMEOUT_S) if timeout is None else timeout,
         dial_timeout=values.get("dial_timeout", math.inf),
         tls=tls,
-        user=name if password else "",  # `NAME:` is identified by its certificate
+        user=name if password else "",  # a user without a password is identified by a certificate
         password=password,
         plaintext_networks=values.get("plaintext_networks", ()),
     )
@@ -60,4 +60,4 @@ def command_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     ValueError."""
     if "config_file" in given:
         given = {**given, "config_file": read_config_file(given["config_file"])}
-    return choose_settings(find_sources(given, _USED))
+    return choose_settings(find_sources(given, _CLIENT_SETTINGS))

@@ -53,6 +53,7 @@ def run(arguments: Sequence[str], *, as_etcdctl: bool = False) -> int:
         raise
     except Exception as error:
         return _report_failure(error, as_etcdctl=as_etcdctl)
+    # A command that returns no status has succeeded.
     return status if isinstance(status, int) else 0
 
 

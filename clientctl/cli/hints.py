@@ -25,7 +25,7 @@ _BY_ETCD_TEXT: Final = {
 code."""
 _DEFAULT_ADDRESS: Final = "127.0.0.1:2379"
 _CLIENT_METHODS: Final = r"/etcdserverpb\.\w+/(Range|Put|DeleteRange|Txn|Watch|Lease\w+|MemberList)"
-"""Every client port has these, whatever the server's release."""
+"""The methods that every client port serves, whatever the server's release."""
 
 
 def hint_for(error: KeyValueError) -> str:

@@ -24,6 +24,7 @@ lazy from clientctl.tools.machines.ssh.logins import Logins, logins
 lazy from raftd.shared.tls.identity import Role
 
 _LOGINS: Final = "clientctl.logins"
+"""The key under which click's context keeps the SSH connections."""
 
 
 def operator_values(directory: str, *, only_nodes: bool) -> dict[str, Any]:

@@ -50,6 +50,7 @@ class _Root(CommandGroup):
                 *((name, entry.summary) for name, entry in entries.items()),
             ]
         with formatter.section("Commands"):
+            # Skip the blank row before the first subject.
             formatter.write_dl(rows[1:], col_max=max(map(len, COMMANDS)))
 
 

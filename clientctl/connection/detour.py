@@ -23,7 +23,7 @@ RETURN_CHECK_S: Final = 2.0
 
 class Detour:
     """A *detour* is the time during which a follower relays the client's writes. The task `run` probes the
-    path to the leader, but only while a detour is serving replies."""
+    path to the leader, but only during a detour, and only while the client is making calls."""
 
     def __init__(self, link: SharedLink, pipeline: Pipeline) -> None:
         self._link = link
@@ -40,10 +40,10 @@ class Detour:
         if self._redirect is None:
             return {}
         # A follower that is behind holds the replies until it has caught up.
-        has_choice = any(
+        has_other_endpoints = any(
             address not in (self._link.address, *self._failed) for address in self._link.addresses
         )
-        return {RELAY_COMMANDS: "true"} | ({HAS_OTHER_ENDPOINTS: "true"} if has_choice else {})
+        return {RELAY_COMMANDS: "true"} | ({HAS_OTHER_ENDPOINTS: "true"} if has_other_endpoints else {})
 
     def on_failed(self, address: str) -> None:
         """Record that the server at this address could not be reached, has stopped answering, or is not the
@@ -68,9 +68,9 @@ class Detour:
             if self._redirect is None:
                 self._has_begun = trio.Event()
                 await self._has_begun.wait()
-            served = self._pipeline.replies_served
+            served_before = self._pipeline.replies_served
             await trio.sleep(RETURN_CHECK_S)
-            if self._redirect is not None and served != self._pipeline.replies_served:
+            if self._redirect is not None and served_before != self._pipeline.replies_served:
                 with suppress(Status):
                     await self._try_returning()
 
@@ -85,6 +85,7 @@ class Detour:
         urls = [url for member in table.members if member.id == table.leader for url in member.client_urls]
         redirect = NotLeader(leader=table.leader, client_urls=urls)
         leader = self._link.leader_in(redirect, table.cluster_id)
+        # `probe_path` returns what is wrong with the path, if anything.
         if leader is None or await probe_path(dial_expected(self._link.dial, leader), PROBE_S):
             return
         if link is await self._link.get():

@@ -1,5 +1,6 @@
 """Lets a client notice that its cluster was restored or replaced: tracks the lineage that the client has
-seen, and asks servers for theirs (`raftd.shared.lineage`)."""
+seen, and asks servers for theirs (`raftd.shared.lineage`). A *lineage* is one unbroken history of a cluster's
+data. It is identified by a cluster id, which a restore changes."""
 
 from typing import Final
 

@@ -31,20 +31,21 @@ class HedgedReads:
         self._pipeline = pipeline
         self._seen = seen
         self._hedging = Hedging()
-        self._wanted = trio.Event()
+        self._has_work = trio.Event()
 
     def wake(self) -> None:
         """Call this before adding an operation to the pipeline."""
-        self._wanted.set()
+        self._has_work.set()
 
     async def run(self) -> None:
         """Run until cancelled."""
         while self._link.has_several_addresses:
             if not len(self._pipeline):
-                self._wanted = trio.Event()
-                await self._wanted.wait()
+                self._has_work = trio.Event()
+                await self._has_work.wait()
             await trio.sleep(self._hedging.overdue_after_s / 2)
             if (oldest := self._pipeline.oldest_read()) is None:
+                # No read has waited, which counts as an immediate answer.
                 self._hedging.on_answered(0.0)
             else:
                 await self._hedge_while_overdue(*oldest)
@@ -54,7 +55,7 @@ class HedgedReads:
         pipeline, hedging = self._pipeline, self._hedging
         tried = {self._link.address}
         began = trio.current_time()
-        asked_at = began
+        waiting_since = began
         # A large write is acknowledged only now and then, and a hedge may be answered in between. So
         # `_move_to` measures the writes' progress from the beginning of this wait.
         move_to = partial(self._move_to, pipeline.moved_bytes(), pipeline.has_commands_in_flight)
@@ -69,14 +70,15 @@ class HedgedReads:
                 # If a large reply is already arriving, a hedge would only compete with it for bandwidth.
                 is_arriving = pipeline.received_bytes > received and pipeline.replies_served == served
                 if is_arriving or (hedges.child_tasks and may_be_costly(read)) or not pipeline.is_connected:
-                    asked_at = now
+                    waiting_since = now
                 tried.add(self._link.address)
                 other = next((address for address in self._link.addresses if address not in tried), None)
-                if other and now - asked_at >= hedging.overdue_after_s:
+                if other and now - waiting_since >= hedging.overdue_after_s:
                     tried.add(other)
-                    asked_at = now
+                    waiting_since = now
                     hedges.start_soon(self._send_hedge, other, number, read, move_to)
             hedges.cancel_scope.cancel()
+        # The read ended at some time during the last sleep, so do not count that sleep.
         hedging.on_answered(trio.current_time() - began - hedging.overdue_after_s / 2)
 
     async def _send_hedge(

@@ -42,7 +42,8 @@ class LastResort(WrappedLink):
 
 
 class Redirects:
-    """The endpoints that have sent a caller away since another one was last reached."""
+    """The endpoints that have refused a caller because they are out of rotation. They are forgotten as soon
+    as a call reaches any other server."""
 
     def __init__(self) -> None:
         self.addresses: set[str] = set()

@@ -45,20 +45,21 @@ class WatchPosition:
         self._fragments.extend(response.events)
         if response.fragment:
             return None
-        fresh = [event for event in self._fragments if event.kv.mod_revision >= self.next_revision]
+        unseen = [event for event in self._fragments if event.kv.mod_revision >= self.next_revision]
         self._fragments = []
-        if not fresh:
+        if not unseen:
             return None
-        self.next_revision = fresh[-1].kv.mod_revision + 1
-        if len(fresh) == len(response.events):
+        self.next_revision = unseen[-1].kv.mod_revision + 1
+        if len(unseen) == len(response.events):
             return response
-        return WatchResponse(header=response.header, watch_id=response.watch_id, events=fresh)
+        return WatchResponse(header=response.header, watch_id=response.watch_id, events=unseen)
 
     def lost(self) -> None:
         """Discard buffered fragments after the stream is lost. The next server resends their events."""
         self._fragments = []
 
     def _take_progress(self, response: WatchResponse) -> WatchResponse | None:
+        # This server lags behind what the watch has seen already.
         if response.header.revision + 1 < self.next_revision:
             return None
         # etcd before 3.4.25 may answer a progress request ahead of events that it has not sent yet. So such a

@@ -37,7 +37,9 @@ class Spool:
             self._changed.wait_for(lambda: self._bytes < SPOOL_BYTES_MAX)
             self._check()
             rest = memoryview(content)
-            if rest := rest if self._queue else _write_at_once(descriptor, rest):
+            if not self._queue:
+                rest = _write_at_once(descriptor, rest)
+            if rest:
                 self._queue.append((descriptor, rest, is_optional))
                 self._bytes += len(rest) + _ENTRY_BYTES
                 if len(self._queue) == 1:
@@ -73,6 +75,7 @@ class Spool:
                 if not is_optional:
                     self._failure = error
             with self._changed:
+                # After a failure, drop everything that is queued.
                 for _ in range(1 if self._failure is None else len(self._queue)):
                     self._bytes -= len(self._queue.popleft()[1]) + _ENTRY_BYTES
                 has_more = bool(self._queue)
@@ -85,8 +88,8 @@ def _write_at_once(descriptor: int, content: memoryview) -> memoryview:
     if stat.S_ISREG(os.fstat(descriptor).st_mode):
         write_all(descriptor, content)
         return content[:0]
-    # Poll instead of setting O_NONBLOCK, which would affect all programs that share the pipe. That does not
-    # work for a terminal, which may report that it is writable and then take only one byte.
+    # Poll instead of setting O_NONBLOCK, which would affect all programs that share the pipe. Polling does
+    # not work for a terminal, which may report that it is writable and then take only one byte.
     if not IS_WINDOWS and not os.isatty(descriptor):
         writable = select.poll()
         writable.register(descriptor, select.POLLOUT)

@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 class _Input(io.FileIO):
+    """Standard input, which waits for data even if its descriptor is non-blocking."""
+
     waits = True
+    """If False, the input ends as soon as no data is ready."""
     # Unlike FileIO's methods, these go through `readinto`.
     read = io.RawIOBase.read  # type: ignore[assignment]
     readall = io.RawIOBase.readall

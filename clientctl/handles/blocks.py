@@ -1,5 +1,6 @@
-"""The `with` blocks of handles, both those that are open as soon as they are created, such as a client or a
-watch, and those that do nothing until they are entered, such as a campaign."""
+"""Supports `with` for *handles*, the objects that the library gives to programs. Some are open as soon as
+they are created, such as a client or a watch. Others do nothing until they are entered, such as a
+campaign."""
 
 import opcode
 import sys
@@ -19,6 +20,7 @@ class OpenBlocks:
     it. It has no lock, which a fork or Ctrl-C could leave locked."""
 
     def __init__(self) -> None:
+        # A list serves as the counter, because appending and popping are atomic.
         self._blocks: list[None] = []
 
     def begin(self) -> None:
@@ -41,13 +43,13 @@ class Deferred[Source]:
         self._source = source
         self._in_use = threading.Lock()
         text = f"{call}(…) was never entered, so it had no effect: use it in `with` or `async with`"
-        self._unused = when_dropped(self, partial(_warn_of_unused, text))
+        self._unused_warning = when_dropped(self, partial(_warn_of_unused, text))
 
     def __repr__(self) -> str:
         return f"<{self._call}(…), {'entered' if self._in_use.locked() else 'not entered'}>"
 
     def _begin(self) -> None:
-        self._unused.detach()
+        self._unused_warning.detach()
         if not self._in_use.acquire(blocking=False):
             raise RuntimeError(
                 f"this {self._call}(…) has already been entered: call `{self._call}` for each block"
@@ -57,7 +59,8 @@ class Deferred[Source]:
         self._in_use.release()
 
     def _for_each_call(self) -> Callable[[], Self]:
-        self._unused.detach()
+        """Return a factory of unused copies, for use as a decorator."""
+        self._unused_warning.detach()
         return partial(type(self), self._call, self._source)
 
 

@@ -1,7 +1,7 @@
 """Runs a function under a lock, a lease or a leadership, as a decorator or for `lead`.
 
-Calling a coroutine function or a generator function runs none of its body. So a guard that only surrounded
-the call would be released before the body began.
+Calling a coroutine function or a generator function runs none of its body. So if the *guard* (the context
+manager that holds the lock) only surrounded the call, the lock would be released before the body began.
 """
 
 import inspect
@@ -19,17 +19,21 @@ _NEEDS_ASYNC_CLIENT: Final = "the blocking client cannot run an async function: 
 _NEEDS_BLOCK: Final = "its body would run only after the release: write a `with` block instead"
 
 
-def _is(kind: Callable[[object], bool], function: object) -> bool:
+def _is_of_kind(kind: Callable[[object], bool], function: object) -> bool:
     """True if a function, or the `__call__` method of an object, is of this kind."""
     return kind(function) or (callable(function) and kind(type(function).__call__))
 
 
 def _is_async(function: object) -> bool:
-    return _is(inspect.iscoroutinefunction, function) or _is(inspect.isasyncgenfunction, function)
+    return _is_of_kind(inspect.iscoroutinefunction, function) or _is_of_kind(
+        inspect.isasyncgenfunction, function
+    )
 
 
 def _is_generator(function: object) -> bool:
-    return _is(inspect.isgeneratorfunction, function) or _is(inspect.isasyncgenfunction, function)
+    return _is_of_kind(inspect.isgeneratorfunction, function) or _is_of_kind(
+        inspect.isasyncgenfunction, function
+    )
 
 
 def _cannot_guard(function: object) -> TypeError:
@@ -54,14 +58,15 @@ def finished[Result](function: object, result: Result) -> Result:
     if inspect.iscoroutine(result):
         result.close()
         raise _cannot_guard(function)
+    # The result of a `contextmanager` function keeps its generator in `gen`.
     body = getattr(result, "gen", result) if type(result).__module__ == "contextlib" else result
     is_deferred = (inspect.isgenerator(body) or inspect.isasyncgen(body)) and body.__name__ != "<genexpr>"
-    if is_deferred and _only_passes_on(function):
+    if is_deferred and _has_no_body_of_its_own(function):
         raise _cannot_guard(function)
     return result
 
 
-def _only_passes_on(function: Any) -> bool:
+def _has_no_body_of_its_own(function: Any) -> bool:
     """True for a lambda, and for a decorator around a generator function. Any other function has run its own
     body, and may return an iterator over its results."""
     inner = inspect.unwrap(function)

@@ -1,4 +1,4 @@
-"""What happens to a handle that a program drops without closing it.
+"""What happens to a handle, such as a watch or a lock, that a program drops without closing it.
 
 A watch or a cache ends, since nobody could read it. A lock, a lease or a job stays held: the program may
 still be relying on it.

@@ -14,31 +14,31 @@ FAILURE_FORGOTTEN_S: Final = 60.0
 
 
 class FailureLog:
-    """Logs the text `failing` with the cause once, however many operations fail, and the text `recovered`
-    when none is failing any more. Each operation reports to its own `Attempts`."""
+    """Logs one warning for a failure and one for the recovery, however many operations are affected.
+    `failing` and `recovered` are their texts. Each operation reports to its own `Attempts`."""
 
     def __init__(self, failing: str, recovered: str, now: Callable[[], float] = trio.current_time) -> None:
         self.now = now
         self._failing_text, self._recovered_text = failing, recovered
-        self._failing: set[Attempts] = set()
+        self._failing_operations: set[Attempts] = set()
         self._has_warned = False
         self._idle_since = -math.inf
         """When the last failing work has ended."""
 
     def on_failure(self, attempts: Attempts, cause: str, *, is_lasting: bool) -> None:
-        if not self._failing and self.now() - self._idle_since > FAILURE_FORGOTTEN_S:
+        if not self._failing_operations and self.now() - self._idle_since > FAILURE_FORGOTTEN_S:
             # The work that failed earlier was given up, so no recovery was ever seen. This is a new failure.
             self._has_warned = False
-        self._failing.add(attempts)
+        self._failing_operations.add(attempts)
         if is_lasting and not self._has_warned:
             self._has_warned = True
             log("%s: %s", self._failing_text, cause)
 
     def on_end(self, attempts: Attempts, *, has_succeeded: bool) -> None:
-        if attempts in self._failing:
-            self._failing.remove(attempts)
+        if attempts in self._failing_operations:
+            self._failing_operations.remove(attempts)
             self._idle_since = self.now()
-        if has_succeeded and self._has_warned and not self._failing:
+        if has_succeeded and self._has_warned and not self._failing_operations:
             self._has_warned = False
             # This is a warning too, so that everybody who has seen the failure also sees the recovery.
             log("%s", self._recovered_text)

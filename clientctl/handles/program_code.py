@@ -39,7 +39,8 @@ class _Reporter:
 
     def __init__(self) -> None:
         self._waiting: deque[Callable[[], object]] = deque(maxlen=REPORTS_WAITING_MAX)
-        self._running = threading.Lock()
+        self._thread_lock = threading.Lock()
+        """Held while the reporting thread runs."""
 
     def add(self, report: Callable[[], object]) -> None:
         self._waiting.append(report)
@@ -47,15 +48,15 @@ class _Reporter:
 
     def flush(self, timeout_s: float) -> None:
         self._start()
-        if self._running.acquire(timeout=timeout_s):
+        if self._thread_lock.acquire(timeout=timeout_s):
             self._stop()
 
     def _start(self) -> None:
-        if self._waiting and self._running.acquire(blocking=False):
+        if self._waiting and self._thread_lock.acquire(blocking=False):
             try:
                 threading.Thread(target=self._run, name="clientctl-reports", daemon=True).start()
             except RuntimeError:  # no thread can be started, so the next report tries again
-                self._running.release()
+                self._thread_lock.release()
 
     def _run(self) -> None:
         try:
@@ -65,7 +66,7 @@ class _Reporter:
             self._stop()
 
     def _stop(self) -> None:
-        self._running.release()
+        self._thread_lock.release()
         self._start()  # a report may have been added since the queue was last checked
 
 

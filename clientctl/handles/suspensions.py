@@ -13,7 +13,7 @@ SUSPENSION_MIN_S: Final = 0.01
 """A smaller difference between the two clocks is not a suspension: they are just read at different
 moments."""
 
-_known_s = 0.0
+_total_suspended_s = 0.0
 
 
 def _measure_s() -> float:
@@ -31,10 +31,10 @@ def _measure_s() -> float:
 
 def suspended_s() -> float:
     """Return the total time for which the machine was suspended since it booted. Any thread may call this."""
-    global _known_s
-    if (measured_s := _measure_s()) > _known_s + SUSPENSION_MIN_S:
-        _known_s = measured_s
-    return _known_s
+    global _total_suspended_s
+    if (measured_s := _measure_s()) > _total_suspended_s + SUSPENSION_MIN_S:
+        _total_suspended_s = measured_s
+    return _total_suspended_s
 
 
 class Moment(NamedTuple):

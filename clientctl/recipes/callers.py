@@ -38,4 +38,6 @@ class Caller(NamedTuple):
         for the same task or thread, 1 for a call nested in the recorded one, and otherwise 0."""
         if kept.frames and kept.frames == self.frames[:1]:
             return 3
-        return 2 if self.runner == kept.runner else any(frame in self.frames for frame in kept.frames)
+        if self.runner == kept.runner:
+            return 2
+        return int(any(frame in self.frames for frame in kept.frames))

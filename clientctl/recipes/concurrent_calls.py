@@ -33,6 +33,7 @@ async def for_each[Item](
         for item in waiting:
             await operate(item)
 
+    # Each task begins with its own item, and then takes the next ones from the shared iterator.
     async with nursery_of_calls() as nursery:
         for item in islice(waiting, at_once):
             nursery.start_soon(work, item)

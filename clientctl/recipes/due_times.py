@@ -57,12 +57,12 @@ class Times:
         """Return the last due time at or before `moment`."""
         if self._cron is None:
             return moment - (moment - _EPOCH) % self._period
-        found = self._cron.nearest(moment, reverse=True)
+        due = self._cron.nearest(moment, reverse=True)
         # When daylight saving time ends, an hour occurs twice. A backward search from its second occurrence
         # skips the later times of the first, so search forward from the result.
-        while (following := self.after(found)) <= moment:
-            found = following
-        return found
+        while (following := self.after(due)) <= moment:
+            due = following
+        return due
 
 
 def _without_pytz(timezone: tzinfo) -> tzinfo:
@@ -88,14 +88,15 @@ class _Cron:
         fields = _MACROS.get(expression.strip().lower(), expression).upper().split()
         if len(fields) not in (5, 6):
             raise self._error("expected five fields: minute, hour, day, month and weekday")
-        self._seconds = fields[0] if fields[5:] else "0"
+        self._seconds = fields[0] if len(fields) == 6 else "0"
         self._minutes = " ".join(fields[-5:])
-        self._offsets = [timedelta(0)]
+        self._second_offsets = [timedelta(0)]
+        """The due times within a due minute."""
         if self._seconds != "0":
             offsets = (
                 moment - _EPOCH for moment in self._times(f"{self._seconds} * * * * *", _EPOCH - _SECOND)
             )
-            self._offsets = list(takewhile(lambda offset: offset < _MINUTE, offsets))
+            self._second_offsets = list(takewhile(lambda offset: offset < _MINUTE, offsets))
 
     def __str__(self) -> str:
         zone = "/".join(f"{season.astimezone(self._timezone):%z}" for season in _SEASONS)
@@ -105,7 +106,8 @@ class _Cron:
         """Return the first due time after `moment`, or with `reverse` one that is not after it."""
         start = moment.astimezone(UTC).replace(microsecond=0) + (_SECOND if reverse else -_MINUTE)
         for minute in self._times(self._minutes, start.astimezone(self._timezone), reverse=reverse):
-            for offset in self._offsets[:: -1 if reverse else 1]:
+            for offset in self._second_offsets[:: -1 if reverse else 1]:
+                # Forwards, take the first time after `moment`; backwards, the first that is not after it.
                 if ((due := minute.astimezone(UTC) + offset) <= moment) == reverse:
                     return due
         raise self._error("it is never due")

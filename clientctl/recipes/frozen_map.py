@@ -48,9 +48,11 @@ class FrozenMap(Mapping[bytes, bytes]):
             else:
                 chunk[key] = value
         self._size += len(chunk) - len(old)
+        # The first chunk stays even if it is empty, so that every key has a chunk.
         if not chunk and index:
             del self._chunks[index], self._starts[index]
         elif any(key in chunk and key not in old for key in changes):
+            # New keys were appended out of order. Sort the chunk, and split it if it has grown too large.
             keys = sorted(chunk)
             size = CHUNK_KEYS if len(keys) >= 2 * CHUNK_KEYS else len(keys)
             parts = [keys[at : at + size] for at in range(0, len(keys), size)]

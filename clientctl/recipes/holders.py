@@ -40,6 +40,7 @@ def _constant_fields(pid: int, program: str) -> bytes:
     """Return the JSON fields that never change in a process. They are cached because every claim of a job
     needs them."""
     name = (program or _own_program())[:_PROGRAM_CHARACTERS_MAX]
+    # The slice removes the braces.
     return json.dumps({"host": socket.gethostname(), "pid": pid, "program": name})[1:-1].encode()
 
 

@@ -50,9 +50,9 @@ class Terms:
 
     def on_elected(self, leadership: _Leadership) -> None:
         if self._has_failed:
-            self._start_soon(partial(self._note_if_lasting, leadership))
+            self._start_soon(partial(self._log_recovery_if_still_leading, leadership))
 
-    async def _note_if_lasting(self, leadership: _Leadership) -> None:
+    async def _log_recovery_if_still_leading(self, leadership: _Leadership) -> None:
         await trio.sleep(FAILURE_LOGGED_S)
         if not leadership.lost:
             self._attempts.succeeded()

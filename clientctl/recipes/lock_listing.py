@@ -58,6 +58,7 @@ async def find_locks(client: Client, prefix: bytes, timeout_s: float) -> list[He
             if pair.lease and lock_recipe.is_claim(name := pair.key.rpartition(b"/")[0], pair):
                 queues[name].append(pair.key)
     pairs: dict[bytes, KeyValue] = {}
+    # The scan has read only keys, so fetch the values of the lock keys at the same revision.
     for keys in batched(chain.from_iterable(queues.values()), TXN_OPERATIONS, strict=False):
         reply = await client.txn([], [range_request(key, revision=revision) for key in keys])
         pairs |= {pair.key: pair for response in reply.responses for pair in response.response_range.kvs}
@@ -65,7 +66,7 @@ async def find_locks(client: Client, prefix: bytes, timeout_s: float) -> list[He
     for batch in batched(locks, HISTORIES_AT_ONCE, strict=False):
         async with trio.open_nursery() as nursery:
             for lock in batch:
-                nursery.start_soon(_find_turns, client, lock, revision, timeout_s)
+                nursery.start_soon(_find_since_revisions, client, lock, revision, timeout_s)
     return locks
 
 
@@ -84,7 +85,7 @@ def _lock_of(name: bytes, queue: list[KeyValue]) -> HeldLock:
     return HeldLock(name, kind, holders, len(queue) - len(holders))
 
 
-async def _find_turns(client: Client, lock: HeldLock, revision: int, timeout_s: float) -> None:
+async def _find_since_revisions(client: Client, lock: HeldLock, revision: int, timeout_s: float) -> None:
     """Set `since_revision` of each holder, as far as the history reaches.
 
     A key acquires the lock when fewer older keys remain than the lock has permits.
@@ -101,10 +102,13 @@ async def _find_turns(client: Client, lock: HeldLock, revision: int, timeout_s: 
         replay = Replay(client, lock_recipe.keys_of(lock.name), timeout_s, deletions_only=True, prev_kv=True)
         _, oldest = await replay.run_with(read)
         for older_holders, holder in enumerate(lock.holders):
-            older = [deletion.kv.mod_revision for deletion in deletions if _was_ahead(deletion, holder)]
-            remaining = permits - older_holders
-            if len(older) >= remaining:
-                holder.since_revision = older[-remaining]
+            departures_ahead = [
+                deletion.kv.mod_revision for deletion in deletions if _was_ahead(deletion, holder)
+            ]
+            # The holder got its permit when only `permits_left - 1` of those deletions were still to come.
+            permits_left = permits - older_holders
+            if len(departures_ahead) >= permits_left:
+                holder.since_revision = departures_ahead[-permits_left]
             elif oldest <= holder.create_revision:
                 holder.since_revision = holder.create_revision
 

@@ -38,12 +38,12 @@ class _Epoll:
             time.sleep(0)  # the patched sleep, which yields to other greenlets
         else:
             select.select([self._epoll.fileno()], [], [], timeout)
-        found: list[tuple[int, int]] = self._epoll.poll(0, maxevents)
-        return found
+        events: list[tuple[int, int]] = self._epoll.poll(0, maxevents)
+        return events
 
 
 @contextmanager
-def _originals(*names: str) -> Iterator[dict[str, ModuleType]]:
+def _unpatched_modules(*names: str) -> Iterator[dict[str, ModuleType]]:
     """Make imports inside the block get fresh, unpatched copies of these modules."""
     replaced = {name: sys.modules[name] for name in names}
     try:
@@ -70,12 +70,13 @@ def _eager_imports() -> Iterator[None]:
 
 
 _real_epoll: Any = None
-_IS_TRIO_READY: Final = are_threads_replaced() and "clientctl.threads.trio_thread" not in sys.modules
-if _IS_TRIO_READY:
+_IS_TRIO_ADAPTED: Final = are_threads_replaced() and "clientctl.threads.trio_thread" not in sys.modules
+"""True if the threads were patched in time for the code below to import a Trio that suits greenlets."""
+if _IS_TRIO_ADAPTED:
     # Trio may already have been imported, for example by eventlet.
     for imported in [name for name in sys.modules if name.partition(".")[0] == "trio"]:
         del sys.modules[imported]
-    with _originals("_thread", "threading", "select", "socket") as modules, _eager_imports():
+    with _unpatched_modules("_thread", "threading", "select", "socket") as modules, _eager_imports():
         _real_epoll = getattr(modules["select"], "epoll", None)
         vars(modules["select"])["epoll"] = _Epoll
         # Trio keeps its references to the unpatched modules.
@@ -84,7 +85,7 @@ if _IS_TRIO_READY:
 
 def check_trio() -> None:
     """Raise RuntimeError if Trio cannot run in a greenlet."""
-    if not _IS_TRIO_READY:
+    if not _IS_TRIO_ADAPTED:
         raise RuntimeError(
             "gevent or eventlet patched this process's threads after clientctl was imported: apply the "
             "monkey patching before importing clientctl"
@@ -102,9 +103,9 @@ def signals_kept() -> Iterator[None]:
     except ValueError:  # not the main thread, so it gets no signals
         yield
         return
-    at_interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    interrupt_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         yield
     finally:
         signal.set_wakeup_fd(wakeup)
-        signal.signal(signal.SIGINT, at_interrupt)
+        signal.signal(signal.SIGINT, interrupt_handler)

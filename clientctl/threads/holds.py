@@ -39,7 +39,7 @@ class Hold[T]:
     """Called when the block ends, with the block's value and the body's exception, if any."""
 
 
-def _held[T](
+def _new_held_context[T](
     thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[T]], client: object
 ) -> HeldContext[T]:
     return HeldContext(thread, manager, waits_for_leave=True, client=client)
@@ -47,7 +47,7 @@ def _held[T](
 
 def of_lease(client: ThreadedClient, ttl: Duration, lease_id: int) -> Hold[Lease]:
     def new_context() -> HeldContext[Any]:
-        return _held(client.thread, partial(client.on_trio.lease, ttl, lease_id=lease_id), client)
+        return _new_held_context(client.thread, partial(client.on_trio.lease, ttl, lease_id=lease_id), client)
 
     def value_of(on_trio: Any, context: HeldContext[Any]) -> tuple[Lease, Lease]:
         lease = Lease(on_trio, context)
@@ -65,7 +65,7 @@ def of_leadership[Leadership: LeadershipHandle](
 ) -> Hold[Leadership]:
     def new_context() -> HeldContext[Any]:
         campaign = partial(handle._election.campaign, value, lease=lease_on_trio(lease), timeout=timeout)
-        return _held(handle._thread, campaign, handle._client)
+        return _new_held_context(handle._thread, campaign, handle._client)
 
     def value_of(on_trio: election.Leadership, context: HeldContext[Any]) -> tuple[Leadership, Lease]:
         held_by = Lease(on_trio.lease, context)
@@ -78,7 +78,7 @@ def of_registration[Registration: RegistrationHandle](
     client: ThreadedClient, kind: type[Registration], key: Data, value: Data, ttl: Duration
 ) -> Hold[Registration]:
     def new_context() -> HeldContext[Any]:
-        return _held(client.thread, partial(client.on_trio.register, key, value, ttl=ttl), client)
+        return _new_held_context(client.thread, partial(client.on_trio.register, key, value, ttl=ttl), client)
 
     def value_of(on_trio: Any, context: HeldContext[Any]) -> tuple[Registration, None]:
         return kind(context.thread, on_trio), None
@@ -88,12 +88,13 @@ def of_registration[Registration: RegistrationHandle](
 
 def of_job(handle: QueueHandle, timeout: Duration | None) -> Hold[Job]:
     def new_context() -> HeldContext[Any]:
-        return _held(handle._client.thread, partial(handle._queue.claim, timeout), handle._client)
+        return _new_held_context(handle._client.thread, partial(handle._queue.claim, timeout), handle._client)
 
     def value_of(job: Job, context: HeldContext[Any]) -> tuple[Job, Lease]:
         return job, Lease(job.lease, context)
 
     def on_exit(job: Job, error: BaseException | None) -> None:
-        job.is_done, job.error = error is None, "" if error is None else error_text(error)
+        job.is_done = error is None
+        job.error = "" if error is None else error_text(error)
 
     return Hold(f"a job of {quoted(handle.name)}", new_context, value_of, on_exit)

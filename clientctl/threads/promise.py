@@ -35,6 +35,7 @@ class Promise[T]:
     def result(self) -> T:
         """Wait for the result, and return or raise it."""
         if not self._results:
+            # A private lock serves as the event: the second `acquire` blocks until `wake` releases it.
             pending = threading.Lock()
             pending.acquire()
 

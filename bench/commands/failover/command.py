@@ -16,7 +16,13 @@ from bench.commands.failover.outcome import Options, Outcome
 from bench.commands.failover.over_ssh import over_ssh
 from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, duration
 from bench.generator.workload import PROTOCOLS
-from bench.live.options import SSH_OPTIONS, FaultChoice, flags_on_command_line, is_started_over_ssh, refuse
+from bench.live.options import (
+    SSH_OPTIONS,
+    FaultChoice,
+    flags_on_command_line,
+    is_started_over_ssh,
+    refuse_if_typed,
+)
 from bench.results.document import write_document
 from bench.results.plots import plot_failover
 from bench.results.publish import output_options, publish
@@ -134,7 +140,7 @@ def failover(
 def _mode(flags: Options) -> Callable[[Options], Outcome]:
     """Return the kind of run that the command line asks for. Raises UsageError if it asks for two."""
     if flags_on_command_line("setup_directory", "observe", "prefix", "cues", *SERVER_PARAMETERS):
-        refuse("only applies to a cluster that raftd-bench starts itself", *_LOCAL_ONLY)
+        refuse_if_typed("only applies to a cluster that raftd-bench starts itself", *_LOCAL_ONLY)
         return over_ssh if flags["setup_directory"] else observed
     if not flags_on_command_line("wanted", *_LOCAL_ONLY) and has_configured_cluster():
         return observed

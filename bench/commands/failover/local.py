@@ -22,7 +22,7 @@ from bench.commands.failover.outcome import Options, Outcome, outcome, recorded_
 from bench.flags import first_error
 from bench.generator.endpoint_check import NoServer
 from bench.generator.workload import Workload
-from bench.live.options import ALL, SYNONYMS, refuse
+from bench.live.options import ALL, SYNONYMS, refuse_if_typed
 from bench.live.workspace import removed_afterwards
 from bench.model.failover import FailoverFlags, PeerFailovers
 from bench.results.document import heading
@@ -42,9 +42,9 @@ _EQUAL_TIMEOUTS = ("--election-timeout=300", "--heartbeat-interval=50")
 
 def local(flags: Options) -> Outcome:
     """Fail the leader of a new cluster, or of the running cluster that --cluster names."""
-    refuse("needs --dir", "yes")
+    refuse_if_typed("needs --dir", "yes")
     if flags["peer"]:
-        refuse("cannot be used with --peer", "cluster_directory", "nodes", "round_trip_ms")
+        refuse_if_typed("cannot be used with --peer", "cluster_directory", "nodes", "round_trip_ms")
     wanted = SYNONYMS.get(flags["wanted"], flags["wanted"])
     faults = _choose_faults(wanted, flags)
     if flags["cluster_directory"] is None:

@@ -12,7 +12,7 @@ from bench.generator.workload import Workload
 from bench.live.conditions import described, take_reading
 from bench.live.leaders import check_survives_failure
 from bench.live.observation import observe
-from bench.live.options import flags_on_command_line, operator_of, refuse
+from bench.live.options import flags_on_command_line, operator_of, refuse_if_typed
 from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
 from bench.results.document import heading
 from bench.server_options import find_cluster
@@ -23,7 +23,7 @@ from clientctl.tools.members.cluster_status import ClusterStatus
 
 def observed(flags: Options) -> Outcome:
     """Write to a running cluster while somebody else fails its leader."""
-    refuse(
+    refuse_if_typed(
         "needs --dir, the directory of `clientctl setup`; without it, you have to cause the faults yourself",
         "wanted",
         "yes",

@@ -20,7 +20,8 @@ CATCH_UP_RETRY_S: Final = 0.1
 """The pause between polling rounds of `endpoint caught-up`."""
 
 _Answers = Sequence[tuple[str, "StatusResponse | str"]]
-"""Endpoints with their status or error message. Members behind one balancer have equal endpoints."""
+"""Endpoints with their status or error message. This is no dict, because members behind one load balancer
+have the same endpoint."""
 
 
 @subcommand(GROUP, "caught-up")
@@ -62,12 +63,12 @@ class _Progress:
     def update(self, answers: _Answers) -> None:
         self._answers = answers
         if self.target is None:
-            leading = [
+            commit_indexes = [
                 answer.raftIndex
                 for _, answer in answers
                 if not isinstance(answer, str) and answer.leader == answer.header.member_id
             ]
-            self.target = max(leading, default=None)
+            self.target = max(commit_indexes, default=None)
 
     @property
     def is_reached(self) -> bool:
@@ -83,13 +84,13 @@ class _Progress:
         ]
 
     def problems(self) -> Sequence[str]:
-        found = [] if self.target is not None else ["none of the servers queried is the leader"]
+        problems = [] if self.target is not None else ["none of the servers queried is the leader"]
         for endpoint, answer in self._answers:
             if isinstance(answer, str):
-                found.append(f"{endpoint} is not responding: {answer}")
+                problems.append(f"{endpoint} is not responding: {answer}")
             elif self.target is not None and answer.raftAppliedIndex < self.target:
-                found.append(f"{endpoint} has applied {answer.raftAppliedIndex}, wanted {self.target}")
-        return found
+                problems.append(f"{endpoint} has applied {answer.raftAppliedIndex}, wanted {self.target}")
+        return problems
 
 
 async def _poll(client: CommandClient, endpoints: Sequence[str]) -> _Answers:

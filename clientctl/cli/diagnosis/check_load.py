@@ -77,6 +77,7 @@ async def write_all(put: Callable[[], Awaitable[object]], load: Load, measured: 
     numbers = count()
 
     async def client() -> None:
+        # The clients share the counter, so each takes the next write that is due.
         for number in numbers:
             due = start + number / load.writes_per_s
             if number >= load.keys or max(due, trio.current_time()) >= start + load.seconds:

@@ -1,4 +1,5 @@
-"""Makes gRPC calls over one blocking socket."""
+"""Makes gRPC calls over one blocking socket, for the *fast start*: a command's first attempt, which does not
+load Trio. If anything goes wrong, the *full client*, the library's Trio client, takes over."""
 
 import time
 from collections import deque
@@ -45,13 +46,15 @@ class BlockingConnection:
         self.metadata = {HAS_OTHER_ENDPOINTS: "true"} if len(endpoints) > 1 else {}
         """Sent with each call."""
         self._scheme = "https" if settings.tls else "http"
-        self._step_s = min(FAST_START_CALL_S, settings.dial_timeout, settings.timeout)
-        self._until = 0.0
+        self._default_timeout_s = min(FAST_START_CALL_S, settings.dial_timeout, settings.timeout)
+        self._deadline = 0.0
         self._http2 = ClientConnection(REPLY_BYTES_MAX)
         self._stream: Stream | None = None
         self._messages: deque[bytes] = deque()
         self._ended: Ended | None = None
-        self._address, self._socket = dial(settings, endpoints, self._http2.data_to_send(), self._step_s)
+        self._address, self._socket = dial(
+            settings, endpoints, self._http2.data_to_send(), self._default_timeout_s
+        )
 
     def close(self) -> None:
         self._socket.close()
@@ -70,15 +73,17 @@ class BlockingConnection:
         if self._stream is not None:
             self._http2.reset(self._stream, ErrorCode.CANCEL)
         self._messages.clear()
-        self._ended, self._reply_type = None, GetMessageClass(method.output_type)
+        self._ended = None
+        self._reply_type = GetMessageClass(method.output_type)
         path = f"/{method.containing_service.full_name}/{method.name}"
         pairs = {**self.metadata, **metadata}
         self._stream = self._http2.open(request_block(path, self._address, self._scheme, pairs.items()))
 
     def set_timeout(self, seconds: float = 0) -> float:
-        """Set the timeout of the next round trip, and return it. By default it is short."""
-        seconds = seconds or self._step_s
-        self._until = time.monotonic() + seconds
+        """Set the timeout of the next round trip, and return it. 0 selects the default, FAST_START_CALL_S at
+        most."""
+        seconds = seconds or self._default_timeout_s
+        self._deadline = time.monotonic() + seconds
         return seconds
 
     def send(self, message: Message, *, is_last: bool = False) -> None:
@@ -94,7 +99,7 @@ class BlockingConnection:
         while not self._messages:
             if self._ended is not None and self._ended.code:
                 raise CallFailed(self._ended)
-            self._socket.settimeout(self._left_s())
+            self._socket.settimeout(self._remaining_s())
             is_open = self._stream.id in self._http2.streams and not self._http2.is_over
             if not (is_open and (data := self._socket.recv(_READ_BYTES))):
                 raise ConnectionError("the connection was lost")
@@ -111,10 +116,10 @@ class BlockingConnection:
 
     def _flush(self) -> None:
         if data := self._http2.data_to_send():
-            self._socket.settimeout(self._left_s())
+            self._socket.settimeout(self._remaining_s())
             self._socket.sendall(data)
 
-    def _left_s(self) -> float:
-        if (left_s := self._until - time.monotonic()) <= 0:
+    def _remaining_s(self) -> float:
+        if (left_s := self._deadline - time.monotonic()) <= 0:
             raise TimeoutError  # a timeout of 0 would make the socket non-blocking
         return min(left_s, _WAIT_S_MAX)

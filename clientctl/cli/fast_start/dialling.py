@@ -1,7 +1,8 @@
 """Connects to the first endpoint that answers, and also dials the next one if an endpoint is slow to answer
 (RFC 8305).
 
-Each attempt is a generator, which yields whenever it has to wait for its socket.
+Each attempt is a generator, which yields whenever it has to wait for its socket. An attempt's *head start* is
+the time for which it runs before the next one begins.
 """
 
 import os
@@ -34,20 +35,24 @@ def dial(
     """
     attempts = _attempts(settings, endpoints, preface)
     head_start_s = min(HEAD_START_S, HEAD_START_SHARE * settings.timeout, silence_s / 2)
-    latest = time.monotonic() + settings.timeout
-    with ExitStack() as losers, selectors.DefaultSelector() as waiting:
-        while time.monotonic() < latest:
-            due = _ready(waiting, head_start_s)
-            if not due and waiting.get_map():
+    deadline = time.monotonic() + settings.timeout
+    with ExitStack() as cleanup, selectors.DefaultSelector() as waiting:
+        while time.monotonic() < deadline:
+            ready = _ready(waiting, head_start_s)
+            if not ready and waiting.get_map():
+                # An attempt has used up its head start, so the others get shorter ones.
                 head_start_s = HEAD_START_MIN_S
-            if not due and (another := next(attempts, None)):
-                losers.callback(another[1].close)
-                due = [another]
-            if not (due := due or _ready(waiting, min(silence_s, latest - time.monotonic()))):
+            if not ready and (another := next(attempts, None)):
+                # Closing a generator closes its socket, unless it has finished and returned that socket.
+                cleanup.callback(another[1].close)
+                ready = [another]
+            if not (ready := ready or _ready(waiting, min(silence_s, deadline - time.monotonic()))):
                 break
-            for address, attempt in due:
+            for address, attempt in ready:
                 try:
                     with suppress(OSError):  # if all endpoints fail, the full client reports why
+                        # Advance the attempt to its next wait. It ends with StopIteration once it is
+                        # connected.
                         waiting.register(*next(attempt), (address, attempt))
                 except StopIteration as connected:
                     # Checking our certificate means parsing it, which is slow. raftd refuses an incompatible

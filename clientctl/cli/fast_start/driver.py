@@ -26,36 +26,38 @@ def with_fast_start[Value](
             return await operate(client)
         except NotDone as error:
             if wants_explanation(error, settings):
+                # Only the full client can find out more about this error.
                 await client.hand_over()
             raise
 
     def take_over(full: CommandClient) -> Awaitable[Value]:
         client.full = full
-        return _resume(steps)
+        return _resume(coroutine)
 
-    with spooled(), explaining_interrupts(settings, writes=writes), closing(run().__await__()) as steps:
+    with spooled(), explaining_interrupts(settings, writes=writes), closing(run().__await__()) as coroutine:
         try:
             with closing(client):
-                next(steps)
+                # The coroutine runs to its end, unless the client hands over: that is its only yield.
+                next(coroutine)
         except StopIteration as finished:
             return cast(Value, finished.value)
         first, *others = settings.endpoints
         # Move a stalled endpoint to the end. If its server accepts connections but leaves the login
         # unanswered, the full client would otherwise pick it again.
         client.endpoints = (*others, first) if client.is_first_endpoint_stalled else settings.endpoints
-        moved = settings._replace(endpoints=client.endpoints)
+        reordered = settings._replace(endpoints=client.endpoints)
         try:
-            return run_on_trio(moved, take_over, session=client.session_in_doubt)
+            return run_on_trio(reordered, take_over, session=client.session_in_doubt)
         except NotDone as error:
             if client.full is None:  # the login has failed; only the command knows what it has done so far
                 try:
-                    steps.throw(error)
+                    coroutine.throw(error)
                 except StopIteration as finished:
                     return cast(Value, finished.value)
             raise
 
 
 @types.coroutine
-def _resume[Item](steps: Generator[Any, Any, Item]) -> Generator[Any, Any, Item]:
+def _resume[Item](coroutine: Generator[Any, Any, Item]) -> Generator[Any, Any, Item]:
     """Await the rest of a coroutine that has handed over."""
-    return (yield from steps)
+    return (yield from coroutine)

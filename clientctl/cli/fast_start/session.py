@@ -28,8 +28,8 @@ class OneWrite:
     def __init__(self, kind: Kind, request: Message) -> None:
         self._kind, self._request = kind, request
         self.session_in_doubt: tuple[int, int] | None = None
-        """If the write may have been executed: the session in which to repeat it, as the first command, and
-        its lineage."""
+        """If the write may have been executed: the session and its cluster id. The full client repeats the
+        write there as the first command, so that it takes effect only once."""
 
     @property
     def is_repeatable(self) -> bool:
@@ -40,15 +40,17 @@ class OneWrite:
         """Return the serialized reply. Raises OSError unless the write has succeeded."""
         # For one write, a hop through a follower costs less than a connection to the leader.
         connection.begin(_STREAM, {RELAY_COMMANDS: "true"})
-        registered = session_pb2.Registered.FromString(_body(_result(connection, 0, _FIRST, Kind.REGISTER)))
+        registered = session_pb2.Registered.FromString(
+            _body_if_ok(_send_and_wait(connection, 0, _FIRST, Kind.REGISTER))
+        )
         session = registered.session
         self.session_in_doubt = session, registered.cluster_id
-        result = _result(connection, session, _FIRST, self._kind, self._request.SerializeToString())
+        result = _send_and_wait(connection, session, _FIRST, self._kind, self._request.SerializeToString())
         if result.outcome == Outcome.NOT_DONE:
             self.session_in_doubt = None
-        reply = _body(result)
+        reply = _body_if_ok(result)
         with suppress(OSError):  # if closing fails, the session expires by itself
-            _result(connection, session, _FIRST + 1, Kind.CLOSE, timeout_s=_CLOSE_S)
+            _send_and_wait(connection, session, _FIRST + 1, Kind.CLOSE, timeout_s=_CLOSE_S)
         return reply
 
 
@@ -60,7 +62,7 @@ def _returns_values(request: Message) -> bool:
     return isinstance(request, RangeRequest) or getattr(request, "prev_kv", False)
 
 
-def _result(
+def _send_and_wait(
     connection: BlockingConnection,
     session: int,
     number: int,
@@ -84,7 +86,7 @@ def _result(
             raise ConnectionError("the server does not accept writes")
 
 
-def _body(result: Result) -> bytes:
+def _body_if_ok(result: Result) -> bytes:
     if result.code or result.outcome != Outcome.DEFINITE:
         raise OSError(result.text)
     return result.body

@@ -1,4 +1,5 @@
-"""TLS for the fast start, with the full client's checks of files and servers.
+"""TLS for the fast start, a command's first attempt without Trio. It checks files and servers as the full
+client does.
 
 The full client also parses the certificates, but only to explain what OpenSSL or raftd would reject anyway.
 """

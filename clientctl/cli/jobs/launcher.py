@@ -45,8 +45,8 @@ _END_OF_SIGNALS: Final = b"\0"
 
 _HELPER: Final = Path(__file__).with_name("guardian.py")
 _RUN_HELPER: Final = "import os; exec(open(os.environ['GUARDIAN'], 'rb').read())"
-"""Takes the helper's path from the environment. On the command line, `pkill -f clientctl` would match it, and
-only on Linux can the helper hide its command line."""
+"""Takes the helper's path from the environment. If it were on the command line, `pkill -f clientctl` would
+kill the guardians too, and only on Linux can the helper hide its command line."""
 
 
 class GuardedCommand:

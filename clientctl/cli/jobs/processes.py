@@ -1,7 +1,7 @@
 """Finds the processes that a command has started.
 
-On Linux, the command's guardian adopts any orphaned ones. On other systems, only processes that still have a
-known parent are found, and on Windows none are.
+On Linux, the command's *guardian*, the helper process that has started it, adopts any orphaned ones. On other
+systems, only processes that still have a known parent are found, and on Windows none are.
 """
 
 import os
@@ -32,6 +32,7 @@ def reap_orphans(own_children: Collection[int]) -> None:
     """Collect the exit statuses of the orphans that this program gets as the first process of a container."""
     with suppress(ChildProcessError):
         while _IS_LINUX and (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)):
+            # WNOWAIT only peeks, so that the status of our own child is left for its waiter.
             if ended.si_pid in own_children:
                 return
             os.waitpid(ended.si_pid, 0)
@@ -69,14 +70,12 @@ def adopted_by(guardians: Collection[int], processes: Iterable[Process]) -> set[
 
 def with_descendants(roots: Collection[int], processes: Collection[Process]) -> list[Process]:
     """Return the processes in `roots` and all their descendants, parents first."""
-    found: dict[int, Process] = {}
+    tree: dict[int, Process] = {}
     generation = [process for process in processes if process.pid in roots and process.parent not in roots]
     while generation:
-        found |= {process.pid: process for process in generation}
-        generation = [
-            process for process in processes if process.parent in found and process.pid not in found
-        ]
-    return list(found.values())
+        tree |= {process.pid: process for process in generation}
+        generation = [process for process in processes if process.parent in tree and process.pid not in tree]
+    return list(tree.values())
 
 
 def _read(pid: int) -> Process | None:

@@ -70,16 +70,18 @@ async def _write_if[Reply: (PutResponse, DeleteRangeResponse)](
 ) -> Reply:
     # The key is read separately if the condition fails. With a read inside, the transaction's reply could be
     # large, and the fast start would have to hand over to the full client.
-    done = await client.execute_txn(txn_request(conditions, [request]))
-    for response in done.responses:
+    txn_reply = await client.execute_txn(txn_request(conditions, [request]))
+    if txn_reply.responses:  # the conditions hold
+        response = txn_reply.responses[0]
         reply.CopyFrom(
             response.response_put if isinstance(reply, PutResponse) else response.response_delete_range
         )
-        reply.header.CopyFrom(done.header)
+        reply.header.CopyFrom(txn_reply.header)
         return reply
-    for found in (await client.execute_range(range_request(request.key))).kvs:
-        value = quoted(found.value[:SHOWN_VALUE_BYTES]) + "…" * (len(found.value) > SHOWN_VALUE_BYTES)
+    if pairs := (await client.execute_range(range_request(request.key))).kvs:
+        stored = pairs[0]
+        value = quoted(stored.value[:SHOWN_VALUE_BYTES]) + "…" * (len(stored.value) > SHOWN_VALUE_BYTES)
         raise ConditionIsFalse(
-            f"{quoted(found.key)} has the value {value} and mod revision {found.mod_revision}"
+            f"{quoted(stored.key)} has the value {value} and mod revision {stored.mod_revision}"
         )
     raise ConditionIsFalse(f"{quoted(request.key)} does not exist")

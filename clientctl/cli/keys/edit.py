@@ -32,61 +32,62 @@ def _edit(settings: Settings, key: bytes) -> int:
     Exits with 1 if someone else has changed the key.
     """
     reply = with_fast_start(settings, lambda client: client.execute_range(range_request(key)))
-    found = reply.kvs[0] if reply.kvs else KeyValue(key=key)
+    stored = reply.kvs[0] if reply.kvs else KeyValue(key=key)
     try:
-        draft = _new_draft(found)
+        draft = _new_draft(stored)
     except OSError as error:
         say_error(f"cannot write a temporary file: {error}; set TMPDIR to another directory")
         return NOT_DONE
     status = None
     try:
-        status = _edit_and_save(settings, found, draft)
+        status = _edit_and_save(settings, stored, draft)
     finally:
-        if status == DONE or not _is_changed(draft, found):
+        if status == DONE or not _is_changed(draft, stored):
             shutil.rmtree(draft.parent, ignore_errors=True)
         else:
             say(f"Your draft is kept in {shlex.quote(str(draft))}")
     return status
 
 
-def _new_draft(found: KeyValue) -> Path:
+def _new_draft(stored: KeyValue) -> Path:
     # The directory also keeps the editor's swap and backup files private, and they are deleted with it.
     directory = Path(tempfile.mkdtemp(prefix="clientctl-edit-"))
-    extension = re.search(_EXTENSION, found.key)  # for the editor's highlighting
+    extension = re.search(_EXTENSION, stored.key)  # for the editor's highlighting
     draft = directory / f"value{extension[0].decode() if extension else ''}"
     draft.touch(0o600)
-    draft.write_bytes(found.value)
+    draft.write_bytes(stored.value)
     return draft
 
 
-def _edit_and_save(settings: Settings, found: KeyValue, draft: Path) -> int:
+def _edit_and_save(settings: Settings, stored: KeyValue, draft: Path) -> int:
     try:
         click.edit(filename=str(draft))
-        value = _value_in(draft, found)
+        value = _value_in(draft, stored)
     except (click.ClickException, OSError, ValueError) as error:
         say_error(f"{error}; nothing was changed")
         return NOT_DONE
-    if value == found.value:
+    if value == stored.value:
         say("The value is unchanged.")
         return DONE
-    request = put_request(found.key, value, ignore_lease=bool(found.lease))
-    unchanged = conditions_on(found.key, None, found.mod_revision)
+    request = put_request(stored.key, value, ignore_lease=bool(stored.lease))
+    unchanged = conditions_on(stored.key, None, stored.mod_revision)
     try:
         with_fast_start(settings, lambda client: put_if(client, unchanged, request), writes=True)
-    except ConditionIsFalse as present:
-        say_error(f"the key has changed meanwhile, so nothing was saved: {present}")
+    except ConditionIsFalse as false_condition:
+        say_error(f"the key has changed meanwhile, so nothing was saved: {false_condition}")
         return NEGATIVE
     write(b"OK\n")
     return DONE
 
 
-def _value_in(draft: Path, found: KeyValue) -> bytes:
+def _value_in(draft: Path, stored: KeyValue) -> bytes:
+    """Return the draft's value, without the final line break that the editor may have added."""
     value = draft.read_bytes()
-    return value if found.value.endswith(b"\n") else re.sub(rb"\r?\n\Z", b"", value)
+    return value if stored.value.endswith(b"\n") else re.sub(rb"\r?\n\Z", b"", value)
 
 
-def _is_changed(draft: Path, found: KeyValue) -> bool:
+def _is_changed(draft: Path, stored: KeyValue) -> bool:
     try:
-        return _value_in(draft, found) != found.value
+        return _value_in(draft, stored) != stored.value
     except OSError:
         return draft.exists()

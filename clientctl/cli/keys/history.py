@@ -50,22 +50,23 @@ def _history(
     keys = key_range(key, range_end, prefix=prefix, from_key=from_key)
 
     async def read(client: Client) -> tuple[History, dict[int, int]]:
-        found = await history(client, *keys, limit=limit + 1, timeout=settings.timeout)
-        newest_first = sorted({change.revision for change in found.changes}, reverse=True)
-        return found, await revision_times(client, newest_first) if newest_first else {}
+        # Ask for one more, to learn whether there are further changes.
+        key_history = await history(client, *keys, limit=limit + 1, timeout=settings.timeout)
+        newest_first = sorted({change.revision for change in key_history.changes}, reverse=True)
+        return key_history, await revision_times(client, newest_first) if newest_first else {}
 
-    found, times_s = with_client(settings, read)
-    _show_history(settings, found, times_s, limit)
-    return DONE if found.changes else settings.negative
+    key_history, times_s = with_client(settings, read)
+    _show_history(settings, key_history, times_s, limit)
+    return DONE if key_history.changes else settings.negative
 
 
-def _show_history(settings: Settings, found: History, times_s: dict[int, int], limit: int) -> None:
-    newest_first = list(reversed(found.changes))[:limit]
-    has_more = len(found.changes) > limit
+def _show_history(settings: Settings, key_history: History, times_s: dict[int, int], limit: int) -> None:
+    newest_first = list(reversed(key_history.changes))[:limit]
+    has_more = len(key_history.changes) > limit
     if settings.write_out == "json":
         changes = [_as_json(change, times_s.get(change.revision)) for change in newest_first]
         changes = replies.with_hex_ids(changes, ["lease"]) if settings.hex_leases else changes
-        shown = {"revision": found.revision, "oldest": found.oldest_revision, "changes": changes}
+        shown = {"revision": key_history.revision, "oldest": key_history.oldest_revision, "changes": changes}
         write(replies.json_line(shown | {"more": True} if has_more else shown))
         return
     show = show_as(hex=settings.hex)
@@ -83,8 +84,8 @@ def _show_history(settings: Settings, found: History, times_s: dict[int, int], l
         write("".join("\t".join(row) + "\n" for row in rows).encode("utf-8", "surrogateescape"))
     if has_more:
         say(f"these are the newest {limit:,} changes; for earlier ones, give a larger --limit")
-    elif found.oldest_revision > 1:
-        say(f"compacted before revision {found.oldest_revision}")
+    elif key_history.oldest_revision > 1:
+        say(f"compacted before revision {key_history.oldest_revision}")
 
 
 def _as_json(change: Change, time_s: int | None) -> dict[str, Any]:

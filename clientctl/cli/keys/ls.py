@@ -35,6 +35,7 @@ def _ls(settings: Settings, prefix: bytes, tree: bool, depth: int | None) -> int
     is_json = settings.write_out == "json"
 
     async def show(client: FastStartClient) -> None:
+        # What precedes the next JSON entries: the start of the document, or a comma.
         opening = b'{"entries":['
         async for listed in _walk(client, prefix, depth or (None if tree else 1)):
             if listed:
@@ -51,12 +52,14 @@ async def _walk(client: FastStartClient, prefix: bytes, depth: int | None) -> As
     """Yield the entries depth first, in batches. The pending batch is yielded before each read from the
     cluster."""
     # A stack instead of recursion, because a key may have any number of slashes.
+    # Each frame has a folder, the rest of its current page, and the start of its next page, if any.
     stack: list[tuple[bytes, Iterator[Entry], bytes | None]] = [(prefix, iter(()), b"")]
     listed: list[_Listed] = []
     while stack:
         folder, entries, start = stack[-1]
         if (entry := next(entries, None)) is not None:
             listed.append((len(stack) - 1, entry))
+            # Only folders have no mod revision.
             if not entry.mod_revision and len(stack) != depth:
                 stack.append((entry.name, iter(()), b""))
         elif start is None:

@@ -61,7 +61,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
             with input_so_far():  # the calling program may keep its pipe open until it has the reply
                 check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]
-        success, failure = ([_operation(line) for line in section] for section in sections[1:])
+        success, failure = ([_parse_operation(line) for line in section] for section in sections[1:])
     except ScriptError as error:
         raise InvalidInput(str(error)) from None
     request = txn_request(conditions, success, failure)
@@ -70,7 +70,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
     return DONE if reply.succeeded else settings.negative
 
 
-def _operation(line: str) -> Operation:
+def _parse_operation(line: str) -> Operation:
     name, *arguments = split_words(line)
     command = TXN_LINES.get(name)
     if command is None:

@@ -30,12 +30,12 @@ async def after_wait[Value](
 ) -> AsyncIterator[Value]:
     """Enter `block`, which waits for `what`. Unless `is_quiet`, say once who holds it. Raises `WaitExpired`
     if the block's timeout passes."""
-    announcing = trio.CancelScope()
+    announcement_scope = trio.CancelScope()
     holder = ""
 
     async def announce() -> None:
         nonlocal holder
-        with announcing:
+        with announcement_scope:
             await trio.sleep(ANNOUNCE_AFTER_S)
             if holder := await _holder_of(client, name):
                 say(f"Waiting for {what}, which is held by {holder}.")
@@ -48,20 +48,21 @@ async def after_wait[Value](
         except WaitTimeout as timeout:
             if timeout.cause is not None:  # the cluster has not answered, so the lock may well be free
                 raise
-            announcing.cancel()
+            announcement_scope.cancel()
+            # Do not name a holder that has been announced already.
             other = "" if holder else await _holder_of(client, name)
             raise WaitExpired(f"the wait timed out: {what} is held by {other or 'another client'}") from None
         finally:
-            announcing.cancel()
+            announcement_scope.cancel()
         yield value
 
 
 async def _holder_of(client: Client, name: bytes) -> str:
     """Describe the other client that is first in line; "" if there is none, or if that cannot be read."""
     with suppress(KeyValueError):  # the wait itself reports such an error
-        for first in (await client.execute_range(lock_recipe.first(name))).kvs:
-            if first.key not in client.queue_entries.by_key:
-                return _described(first)
+        pairs = (await client.execute_range(lock_recipe.first(name))).kvs
+        if pairs and pairs[0].key not in client.queue_entries.by_key:
+            return _described(pairs[0])
     return ""
 
 

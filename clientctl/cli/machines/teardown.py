@@ -34,16 +34,17 @@ def _teardown(
     failed: list[str] = []
 
     def tear_down(certificates: CertificateDirectory) -> None:
-        folders, left = plans.folders_of(certificates), []
+        folders = plans.folders_of(certificates)
+        leftover_lines = []
         with logins(folders.description.ssh_key, plans.progress) as connections:
             teardown = Teardown(
                 folders, connections, LOCK_WAIT_S, plans.progress, Deletions(delete_data, delete_backup)
             )
             if plans.approve(teardown.plan, dry_run=dry_run, asks=not yes):
                 teardown.apply()
-                left = ["What is left:", *(f"  {line}" for line in teardown.leftovers())]
+                leftover_lines = ["What is left:", *(f"  {line}" for line in teardown.leftovers())]
         failed.extend(plans.report(teardown.outcomes, only_failures=dry_run))
-        for line in left:
+        for line in leftover_lines:
             plans.print_line(line)
 
     status = run_in_directory(plans.find_directory(given), tear_down)

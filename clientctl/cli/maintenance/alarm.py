@@ -32,14 +32,14 @@ def _disarm(settings: Settings) -> int:
 
     async def disarm(client: FastStartClient) -> tuple[AlarmResponse, AlarmResponse, dict[int, str]]:
         cleared = await client.alarm_disarm()
-        left = await client.alarm_list()
-        return cleared, left, await _member_names(client, settings, cleared, left)
+        remaining = await client.alarm_list()
+        return cleared, remaining, await _member_names(client, settings, cleared, remaining)
 
-    cleared, left, names = with_fast_start(settings, disarm)
+    cleared, remaining, names = with_fast_start(settings, disarm)
     _show(settings, cleared, names)
-    for alarm in left.alarms:
+    for alarm in remaining.alarms:
         say(f"{_line(alarm, names)}is still raised: the member's data exceeds its quota, or its disk is full")
-    return settings.not_done if left.alarms else DONE
+    return settings.not_done if remaining.alarms else DONE
 
 
 async def _member_names(

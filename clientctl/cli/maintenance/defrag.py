@@ -26,7 +26,7 @@ def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
             "--data-dir is not supported: start the server, and defragment it while it is running"
         )
 
-    async def ask(client: Client) -> Sequence[str]:
+    async def defragment_all(client: Client) -> Sequence[str]:
         failed = []
         for endpoint in await servers(client, settings, cluster=cluster):
             try:
@@ -38,4 +38,4 @@ def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
                 write_line(f"Finished defragmenting etcd member[{endpoint}]")
         return failed
 
-    return settings.not_done if with_client(settings, ask) else DONE
+    return settings.not_done if with_client(settings, defragment_all) else DONE

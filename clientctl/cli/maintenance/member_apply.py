@@ -20,6 +20,7 @@ def _parse_members(_context: click.Context, _parameter: click.Parameter, text: s
     for part in text.split(","):
         name, _, address = part.strip().partition("=")
         try:
+            # An empty URL is refused, so a missing name or undecodable text gets the same error.
             address = url(address if name and is_text(part) else "")
         except ValueError:
             raise click.BadParameter(f"{part!r} is not NAME=https://HOST:PORT") from None

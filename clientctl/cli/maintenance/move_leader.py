@@ -56,6 +56,7 @@ async def _leader(client: Client, listed: MemberListResponse) -> tuple[int, str]
             status = await client.status(endpoint)
             if status.leader and status.leader == status.header.member_id:
                 return status.leader, AdvertisedUrl(endpoint, cluster_id, status.leader)
+            # Popping the URL means that it is tried only once.
             for client_url in urls.pop(status.leader, []):
                 url = AdvertisedUrl(client_url, cluster_id, status.leader)
                 # Check that this machine reaches the leader at that URL. If not, a later endpoint may be the

@@ -14,7 +14,7 @@ from clientctl.cli.output.streams import (
 )
 from clientctl.cli.parsing import InvalidInput, UnknownCommand, UnknownFlag
 
-_ARGUMENTS: Final[Mapping[str, str]] = {
+_ARGUMENT_COUNT_ERRORS: Final[Mapping[str, str]] = {
     "compaction": "compaction command needs 1 argument",
     "del": "del command needs one argument as key and an optional argument as range_end",
     "elect": "elect takes one election name argument and an optional proposal argument",
@@ -75,7 +75,7 @@ def usage_error(error: click.ClickException) -> tuple[int, str]:
                 return ETCDCTL_ERROR, f"unknown flag: {error.name}"
             return ETCDCTL_ERROR, f"unknown shorthand flag: '{error.name[1:2]}' in {error.name}"
         case click.MissingParameter(param=click.Argument()):
-            return ETCDCTL_BAD_ARGUMENTS, _ARGUMENTS.get(path.partition(" ")[2], text)
+            return ETCDCTL_BAD_ARGUMENTS, _ARGUMENT_COUNT_ERRORS.get(path.partition(" ")[2], text)
         case click.MissingParameter():
             return ETCDCTL_BAD_ARGUMENTS, text
         case InvalidInput():
@@ -90,5 +90,7 @@ def usage_error(error: click.ClickException) -> tuple[int, str]:
         case click.BadParameter(param=click.Option()) | click.BadOptionUsage():
             return ETCDCTL_ERROR, text
         case _:
-            is_number = text.startswith("Got unexpected extra argument")
-            return ETCDCTL_BAD_ARGUMENTS, _ARGUMENTS.get(path.partition(" ")[2], text) if is_number else text
+            has_extra_argument = text.startswith("Got unexpected extra argument")
+            return ETCDCTL_BAD_ARGUMENTS, _ARGUMENT_COUNT_ERRORS.get(
+                path.partition(" ")[2], text
+            ) if has_extra_argument else text

@@ -19,12 +19,12 @@ def _completion(settings: Settings, shell: str) -> int:
 
     For PowerShell, add this to $PROFILE: clientctl completion powershell | Out-String | Invoke-Expression
     """
-    found = get_completion_class(shell)
-    assert found is not None
+    completion_class = get_completion_class(shell)
+    assert completion_class is not None
     context = click.get_current_context().find_root()
     program = context.info_name or PROGRAM
     # Not `complete.source()`, which checks the version of the first bash on the PATH. That may not be the
     # user's shell.
-    complete = found(context.command, {}, program, f"_{program.upper()}_COMPLETE")
+    complete = completion_class(context.command, {}, program, f"_{program.upper()}_COMPLETE")
     write((complete.source_template % complete.source_vars()).encode() + b"\n")
     return DONE

@@ -15,11 +15,11 @@ def _help(settings: Settings, words: tuple[str, ...]) -> int:
     context = click.get_current_context().find_root()
     for word in words:
         group = context.command
-        found = group.get_command(context, word) if isinstance(group, click.Group) else None
-        if found is None:
+        command = group.get_command(context, word) if isinstance(group, click.Group) else None
+        if command is None:
             known = group.list_commands(context) if isinstance(group, click.Group) else []
             raise UnknownCommand(word, nearest(word, known), context)
-        context = click.Context(found, parent=context, info_name=word)
+        context = click.Context(command, parent=context, info_name=word)
     write_line(f"{context.get_help()}")
     return DONE
 

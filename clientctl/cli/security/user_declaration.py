@@ -58,5 +58,6 @@ def _user(entry: Mapping[str, Any]) -> User:
             raise click.UsageError(f"a prefix of {name} is empty; if you mean all keys, write `all: true`")
         keys = below(permission.get("prefix", ""))
         access = permission["access"]
+        # Two different kinds of access to the same keys add up to both.
         permissions[keys] = access if permissions.get(keys, access) == access else "readwrite"
     return User(name, permissions, password=password and checked(password))

@@ -55,11 +55,11 @@ async def refuse_other_keys(source: Side, destination: Side, prefixes: Prefixes,
     example = b""
     # Both lists of keys are sorted, so one pass over each is enough.
     while copy is not None:
-        wanted = prefixes.at_source(copy.key)
-        while original is not None and original.key < wanted:
+        source_key = prefixes.at_source(copy.key)
+        while original is not None and original.key < source_key:
             original = await source.retry(originals.next)
-        if original is None or original.key != wanted:
-            count = count + 1
+        if original is None or original.key != source_key:
+            count += 1
             example = example or copy.key
         copy = await destination.retry(copies.next)
     if count:

@@ -82,19 +82,19 @@ def combined(revisions: Iterable[Sequence[Change]], limits: MirrorLimits) -> Ite
     keys: set[bytes] = set()
     size = 0
     for changes in revisions:
-        fits = (
+        revision_fits = (
             len(batch) + len(changes) <= limits.operations_max
             and size + sum(map(_size, changes)) <= limits.bytes_max
             and keys.isdisjoint(change.key for change in changes)
         )
         for change in changes:
             is_full = len(batch) >= limits.operations_max or size + _size(change) > limits.bytes_max
-            if batch and (is_full or not fits):
+            if batch and (is_full or not revision_fits):
                 yield batch
                 batch = []
                 keys = set()
                 size = 0
-                fits = True
+                revision_fits = True  # the rest of the revision is split only if a batch is full
             batch.append(change)
             keys.add(change.key)
             size += _size(change)

@@ -33,6 +33,7 @@ class Isolation:
     def admit(self, jobs: list[FreeJob], now: float) -> list[FreeJob]:
         """Return the jobs that may start now, and record them as started."""
         suspect = next(filter(is_suspect, jobs), None)
+        # An ordinary job waits only for a running suspect. A suspect waits for all running jobs.
         if suspect is None:
             started_at = self._started_at.get(self._last_suspect, -math.inf)
         else:

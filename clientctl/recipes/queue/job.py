@@ -45,7 +45,8 @@ class Job:
         job = claim.job
         self.id = (claim.attempts.name or claim.position).decode(errors="backslashreplace")
         self.value = job.value
-        # In the oldest layout, a job has no record, and each attempt has written a new version of its key.
+        # Jobs that the earliest clients have put have no record of attempts. Each attempt has written a new
+        # version of their key instead.
         self.attempts = claim.attempts.begun + job.version - 1
         self.failures = max(0, self.attempts - 1 - claim.outcome.postponed)
         # The remaining attributes are internal to the queue.
@@ -78,7 +79,7 @@ class Job:
 
         Raises `LeaseLost` if the job is lost.
         """
-        self._check()
+        self._raise_if_lost()
         txn_request([], operations)  # a wrong argument raises here, not at the end of the block
         self.operations += operations
 
@@ -88,9 +89,9 @@ class Job:
         is lost.
 
         Unless the block also raises an exception, this does not count as a failure."""
-        self._check()
+        self._raise_if_lost()
         self.retry_delay_s = delay_of(delay, "delay")
 
-    def _check(self) -> None:
+    def _raise_if_lost(self) -> None:
         if self.lost:
             raise lease_lost(self.lease.id)

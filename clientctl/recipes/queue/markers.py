@@ -1,4 +1,4 @@
-"""Leases that expire jobs' deduplication markers.
+"""Leases for deduplication *markers*: the keys that make a queue refuse a duplicate job for `unique_for`.
 
 Granting a lease for each put would double its writes, so puts share a lease that lasts a little longer than
 they need.
@@ -58,7 +58,7 @@ class MarkerLeases:
                 raise NotDone(*errors.TIMEOUT)
             if isinstance(granted, NotDone):
                 raise copy(granted)
-            if granted:
+            if granted:  # 0 means that the grant was cancelled, so try again
                 return granted
 
     async def _grant(self, lease: _SharedLease, seconds: float, timeout_s: float | None) -> None:

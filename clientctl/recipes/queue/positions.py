@@ -7,8 +7,8 @@ thus finds the next job at the front of one of the lanes.
     ready     00000000000000004711-3f5476a00c0ffee1     revision 4711; the time of the put; 7 random digits
     delayed   10000001700000060000-000001267c0ffee2     1 and the due time; revision 0x1267; 7 random digits
 
-A move stores the value again, so a job above 256 bytes waits for its retry in its place. A new worker reads
-the keys of all such jobs, and keeps them in memory.
+Moving a job to the other lane stores its value again, so a job above 256 bytes keeps its position while it
+waits for a retry. A new worker reads the keys of all such jobs, and keeps them in memory.
 """
 
 import secrets

@@ -1,7 +1,8 @@
 """Fills a `JobIndex` from the cluster, one page at a time.
 
-Every read is at the index's own revision, so the events of its watch apply to whatever has been read. If that
-revision is compacted, the read fails, and the caller starts over with a new index.
+A queue has two *lanes* of jobs, ready and delayed. A lane's *frontier* is the position up to which the index
+has read it. Every read is at the index's own revision, so the events of its watch apply to whatever has been
+read. If that revision is compacted, the read fails, and the caller starts over with a new index.
 """
 
 from clientctl import config
@@ -39,10 +40,11 @@ async def read_page(client: RecipeClient, keys: JobKeys, index: JobIndex, lane: 
         first, last = jobs.kvs[0], jobs.kvs[-1]
         end = last.key.removeprefix(keys.jobs) + b"\0"
         # etcd counts all keys of a range even if it returns few, so the next request's range should end soon
-        # after the page that it needs.
+        # after the page that it needs. Allow four times the revisions that this page has spanned.
         page_end = first_position(last.create_revision + 4 * (last.create_revision - first.create_revision))
     request = range_request(keys.attempts + start, keys.attempts + end, revision=index.revision)
     records = [record async for page in client.execute_range_pages(request) for record in page.kvs]
-    lane.frontier, lane.page_end = end, page_end if page_end and page_end > end else None
+    lane.frontier = end
+    lane.page_end = page_end if page_end and page_end > end else None
     lane.page_size = 2 * size if jobs.more else size
     index.add_all([*jobs.kvs, *records])

@@ -1,4 +1,8 @@
-"""Chooses the timeline to restore from. This module does no I/O."""
+"""Chooses the timeline to restore from. This module does no I/O.
+
+A *timeline* is the part of a backup that holds one unbroken history of a cluster. The docstring of this
+package defines the other terms.
+"""
 
 from collections.abc import Sequence
 from operator import attrgetter
@@ -50,15 +54,15 @@ def concurrent_older_timelines(timelines: Sequence[Timeline], chosen: Timeline) 
 
 
 def _numbered(timelines: Sequence[Timeline], number: int) -> Timeline:
-    found = [timeline for timeline in timelines if timeline.id.number == number and timeline.entries]
-    if not found:
+    matching = [timeline for timeline in timelines if timeline.id.number == number and timeline.entries]
+    if not matching:
         raise BackupError(f"there is no timeline {number}; see backup list")
-    if len(found) > 1:
-        folders = " and ".join(timeline.id.folder for timeline in found)
+    if len(matching) > 1:
+        folders = " and ".join(timeline.id.folder for timeline in matching)
         raise BackupError(
             f"the folders {folders} have the same number: copy the one that you want to a separate URL"
         )
-    return found[0]
+    return matching[0]
 
 
 def _written_last(timelines: Sequence[Timeline]) -> Timeline:

@@ -1,5 +1,9 @@
 """Finds the point of a timeline that a revision or a time refers to. Functions that take a repository are
-blocking."""
+blocking.
+
+A *timeline* holds one history of a cluster, as snapshots and *segments* of changes. A *span* is a stretch of
+it that can be restored without a gap.
+"""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,12 +33,13 @@ def find_moment(
     if is_newest and (error := lost_end(timeline)):
         raise error
     moment = _moment_at(repository, timeline, time_ms) if revision is None else Moment(revision)
+    # The end of the last span that begins at or before the moment.
     reached = max(
         (span.last.revision for span in timeline.spans() if span.first.revision <= moment.revision), default=0
     )
-    lost = _lost_after(repository, timeline, reached) if 0 < reached <= moment.revision else None
-    if lost and (reached < moment.revision or (time_ms is not None and lost.begin_ms <= time_ms)):
-        raise BackupError(f"{lost.name} is missing; --rev {reached} restores everything before it")
+    missing = _lost_after(repository, timeline, reached) if 0 < reached <= moment.revision else None
+    if missing and (reached < moment.revision or (time_ms is not None and missing.begin_ms <= time_ms)):
+        raise BackupError(f"{missing.name} is missing; --rev {reached} restores everything before it")
     return moment
 
 
@@ -59,13 +64,14 @@ def backdated(timeline: Timeline, time_ms: int) -> list[Entry]:
     dated_earlier = [entry for entry in timeline.of_kind(SNAPSHOT, SEGMENT) if entry.begin_ms <= time_ms]
     present_ms = now_ms()
     skew_ms = CLOCK_SKEW_S * 1000
-    reached, position = 0, 0
+    reached = 0
+    position = 0
     for later in timeline.segments:
         # Skip a segment that is dated in the future, because its own date is certainly wrong.
         if later.after < later.revision and time_ms < later.begin_ms <= present_ms:
             while position < len(dated_earlier) and dated_earlier[position].revision < later.revision:
                 reached = dated_earlier[position].revision
-                position = position + 1
+                position += 1
             following = [
                 entry for entry in dated_earlier[position : position + 1] if entry.after >= later.revision
             ]
@@ -82,9 +88,9 @@ def _lost_after(repository: Repository, timeline: Timeline, revision: int) -> En
     following = next((segment for segment in timeline.segments if segment.after > revision), None)
     if following and not timeline.has(following.revision):
         with suppress(Damaged):
-            lost = Entry.parse(repository.get_record(following, Segment).previous)
-            if lost and all(entry.name != lost.name for entry in timeline.entries):
-                return lost
+            missing = Entry.parse(repository.get_record(following, Segment).previous)
+            if missing and all(entry.name != missing.name for entry in timeline.entries):
+                return missing
     return None
 
 

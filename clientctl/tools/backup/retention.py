@@ -29,16 +29,21 @@ def expired(timeline: Timeline, policy: Policy, now_ms: int, idle_s: float = 0.0
 
     sound = timeline.sound_snapshots()
     verified = timeline.last_verified()
-    old = [snapshot for snapshot in sound if snapshot.end_ms <= now_ms - policy.keep_s * 1000]
-    old = old[: bisect_left(old, True, key=lambda entry: age_s(entry) < policy.keep_s)]
-    if not verified or not old:
+    # Find the snapshots that are old enough by the clock, and then also by the recorded time.
+    old_snapshots = [snapshot for snapshot in sound if snapshot.end_ms <= now_ms - policy.keep_s * 1000]
+    old_snapshots = old_snapshots[
+        : bisect_left(old_snapshots, True, key=lambda entry: age_s(entry) < policy.keep_s)
+    ]
+    if not verified or not old_snapshots:
         return []
-    base = min(old[-1].position, verified.position)
-    present_ms = min(now_ms, old[-1].end_ms + round(age_s(old[-1]) * 1000))
-    preferred = [*sound, *timeline.snapshots]
-    kept = _first_of_each(preferred, DAY_S, policy.keep_daily, present_ms)
-    kept |= _first_of_each(preferred, 7 * DAY_S, policy.keep_weekly, present_ms)
-    return [entry for entry in timeline.entries if entry.anchor < base and entry not in kept]
+    oldest_kept = min(old_snapshots[-1].position, verified.position)
+    # Do not trust a clock that is further ahead than the recorded time.
+    present_ms = min(now_ms, old_snapshots[-1].end_ms + round(age_s(old_snapshots[-1]) * 1000))
+    # For the daily and weekly snapshots, prefer those that have not failed a verification.
+    candidates = [*sound, *timeline.snapshots]
+    kept = _first_of_each(candidates, DAY_S, policy.keep_daily, present_ms)
+    kept |= _first_of_each(candidates, 7 * DAY_S, policy.keep_weekly, present_ms)
+    return [entry for entry in timeline.entries if entry.anchor < oldest_kept and entry not in kept]
 
 
 def _recorded_s(timeline: Timeline, since: Entry, policy: Policy) -> float:

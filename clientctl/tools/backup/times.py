@@ -65,27 +65,28 @@ def _parse_moment(text: str, present_ms: int) -> datetime:
             f"{text!r} is ambiguous, because it could start with the day or the month: use YYYY-MM-DD"
         )
     try:
-        if not (found := _MOMENT.fullmatch(words)):
+        if not (match := _MOMENT.fullmatch(words)):
             raise ValueError
-        name = found["zone"]
-        offset = "Z" if name in ("Z", "UTC", "GMT") else found["offset"] or ""
-        clock = time_of_day.fromisoformat(_clock_of(found) + offset)
+        zone_name = match["zone"]
+        offset = "Z" if zone_name in ("Z", "UTC", "GMT") else match["offset"] or ""
+        clock = time_of_day.fromisoformat(_clock_of(match) + offset)
         moment = datetime.combine(
-            _date_of(found, datetime.fromtimestamp(present_ms / 1000, clock.tzinfo)), clock
+            _date_of(match, datetime.fromtimestamp(present_ms / 1000, clock.tzinfo)), clock
         )
     except ValueError:
         raise ValueError(f"{text!r} is not a time such as {_EXAMPLES}") from None
-    if found["weekday"] not in (None, _WEEKDAYS[moment.weekday()]):
+    if match["weekday"] not in (None, _WEEKDAYS[moment.weekday()]):
         raise ValueError(f"{text!r} has the wrong weekday for {moment.date()}: use YYYY-MM-DD")
+    # The two readings of a local time differ only around a change of daylight saving time.
     first, second = (moment.replace(fold=fold).timestamp() for fold in (0, 1))
-    if name and not offset:
+    if zone_name and not offset:
         # An abbreviation means different zones around the world, so only this machine's own is known.
         if fitting := [
-            moment for moment in (first, second) if time.localtime(moment).tm_zone.upper() == name
+            moment for moment in (first, second) if time.localtime(moment).tm_zone.upper() == zone_name
         ]:
             return datetime.fromtimestamp(fitting[0], UTC)
         raise ValueError(
-            f"{name} is not this machine's time zone at {text!r}: give an offset, such as +01:00"
+            f"{zone_name} is not this machine's time zone at {text!r}: give an offset, such as +01:00"
         )
     if first != second:
         what = "occurred twice" if first < second else "did not occur"
@@ -95,22 +96,23 @@ def _parse_moment(text: str, present_ms: int) -> datetime:
     return moment
 
 
-def _clock_of(found: re.Match[str]) -> str:
+def _clock_of(match: re.Match[str]) -> str:
     """Return the time of day in ISO 8601. Raises ValueError."""
-    hour, colon, rest = found["clock"].partition(":")
-    if found["half"]:
+    hour, colon, rest = match["clock"].partition(":")
+    if match["half"]:
         if not 1 <= int(hour) <= 12:
             raise ValueError
-        hour = str(int(hour) % 12 + 12 * (found["half"] == "PM"))
+        hour = str(int(hour) % 12 + 12 * (match["half"] == "PM"))
     return hour.zfill(2) + colon + rest
 
 
-def _date_of(found: re.Match[str], present: datetime) -> date:
+def _date_of(match: re.Match[str], present: datetime) -> date:
     """Return the date in a matched time. A date without a year means the most recent such day. Raises
     ValueError."""
-    if found["date"]:
-        return date.fromisoformat(found["date"])
-    if found["month"]:
-        day = 1 + _MONTHS.index(found["month"]), int(found["day"])
-        return date(int(found["year"] or present.year - (day > (present.month, present.day))), *day)
-    return present.date() - timedelta(days=found["relative"] == "YESTERDAY")
+    if match["date"]:
+        return date.fromisoformat(match["date"])
+    if match["month"]:
+        day = 1 + _MONTHS.index(match["month"]), int(match["day"])
+        latest_year = present.year - 1 if day > (present.month, present.day) else present.year
+        return date(int(match["year"] or latest_year), *day)
+    return present.date() - timedelta(days=match["relative"] == "YESTERDAY")

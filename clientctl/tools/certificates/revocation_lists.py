@@ -20,14 +20,16 @@ def lists_by(ca_bundle: str, text: str) -> list[x509.CertificateRevocationList]:
     for pem, part in product(_PEM.findall(ca_bundle), _PEM.findall(text)):
         with suppress(ValueError, TypeError):  # a damaged part revokes nothing
             key: Any = x509.load_pem_x509_certificate(pem.encode()).public_key()
-            if (listed := x509.load_pem_x509_crl(part.encode())).is_signature_valid(key):
-                lists.append(listed)
+            if (revocation_list := x509.load_pem_x509_crl(part.encode())).is_signature_valid(key):
+                lists.append(revocation_list)
     return lists
 
 
 def revoked_by(ca_bundle: str, text: str) -> set[int]:
     """Return the serial numbers in `lists_by`."""
-    return {revoked.serial_number for listed in lists_by(ca_bundle, text) for revoked in listed}
+    return {
+        revoked.serial_number for revocation_list in lists_by(ca_bundle, text) for revoked in revocation_list
+    }
 
 
 def drops_revocations(ca_bundle: str, installed: str, text: str) -> bool:

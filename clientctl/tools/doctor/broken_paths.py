@@ -29,8 +29,8 @@ _REMEDIES: Final[Mapping[int, str]] = {
 
 async def fetch_status_with_paths(client: Administration) -> ClusterStatus:
     """Return the cluster's status, after each server and this machine have probed their paths."""
-    found = await fetch_cluster_status(client, probes_paths=True)
-    await ask_again(client, found)
+    status = await fetch_cluster_status(client, probes_paths=True)
+    await ask_again(client, status)
 
     async def gets_through(endpoint: str, size: int) -> bool | None:
         """True if a message of `size` bytes reaches the endpoint. None if no connection could be made."""
@@ -47,12 +47,12 @@ async def fetch_status_with_paths(client: Administration) -> ClusterStatus:
 
     async def probe(endpoint: str) -> None:
         if await gets_through(endpoint, 1) and await gets_through(endpoint, PROBE_BYTES) is False:
-            found.loses_large_messages.append(endpoint)
+            status.loses_large_messages.append(endpoint)
 
     async with trio.open_nursery() as nursery:
-        for endpoint in {*found.sources.values(), *found.proxies, *found.failures}:
+        for endpoint in {*status.sources.values(), *status.proxies, *status.failures}:
             nursery.start_soon(probe, endpoint)
-    return found
+    return status
 
 
 def health_condition_in(failure: KeyValueError) -> str:
@@ -61,28 +61,30 @@ def health_condition_in(failure: KeyValueError) -> str:
     return errors.root_cause(failure.as_status()).details.get("ailment", "")
 
 
-def broken_paths(found: ClusterStatus) -> Iterator[Finding]:
+def broken_paths(status: ClusterStatus) -> Iterator[Finding]:
     """Yield the paths that fail although the server at their end is serving."""
-    for endpoint in sorted(found.loses_large_messages):
+    for endpoint in sorted(status.loses_large_messages):
         yield _finding("this machine", parse_endpoint(endpoint), table_pb2.LOSES_LARGE_MESSAGES)
-    for name, report in found.servers():
+    for name, report in status.servers():
         port = "peer" if report.table.member_id else "client"
         for path in report.broken_paths:
-            refuses_clients = found.refuses_clients(path.member_id)
+            # A member that refuses clients explains a broken path to its client port, but not to its peer
+            # port.
+            refuses_clients = status.refuses_clients(path.member_id)
             if (refuses_clients and port == "peer") or (
-                not refuses_clients and found.is_running(path.member_id)
+                not refuses_clients and status.is_running(path.member_id)
             ):
-                target = f"the {port} port of {found.name_of(path.member_id)}, {path.address}"
+                target = f"the {port} port of {status.name_of(path.member_id)}, {path.address}"
                 yield _finding(name, target, path.fault)
 
 
-def has_broken_path(found: ClusterStatus, first: int, second: int) -> bool:
+def has_broken_path(status: ClusterStatus, first: int, second: int) -> bool:
     """True if either node has reported that its path to the other is broken."""
     return any(
         path.member_id == target
         for source, target in ((first, second), (second, first))
-        if source in found.nodes
-        for path in found.nodes[source].broken_paths
+        if source in status.nodes
+        for path in status.nodes[source].broken_paths
     )
 
 

@@ -43,7 +43,8 @@ def _send(ssh: SshCommand, folder: Path, directory: Path) -> str:
         for path in public_files(folder):
             archive.add(path, path.relative_to(folder))
     try:
-        for host_keys in dict.fromkeys(("", host_keys_in(folder))):  # as `Logins` does
+        # Try the known hosts of SSH first, and then the host keys that are recorded in the folder.
+        for host_keys in dict.fromkeys(("", host_keys_in(folder))):
             argv = ssh.argv(destination, f"{AS_ROOT} {renewer.RECEIVE}", host_keys=host_keys)
             done = subprocess.run(
                 argv, input=packed.getvalue(), capture_output=True, timeout=DELIVERY_TIMEOUT_S, check=False

@@ -31,8 +31,9 @@ class Phase(IntEnum):
     DELETE_DATA = auto()
     DELETE_BACKUP = auto()
     DELETE_SETTINGS = auto()
-    RELEASE = auto()
-    """Last, so that a repeated teardown still recognizes the machine."""
+    RELEASE_CLAIM = auto()
+    """Deletes the machine's *claim*, the record of which cluster it belongs to. This is last, so that a
+    repeated teardown still recognizes the machine."""
 
 
 class Deletions(NamedTuple):
@@ -41,7 +42,7 @@ class Deletions(NamedTuple):
 
 
 def plan_teardown(
-    inventories: Mapping[str, Inventory], failures: Mapping[str, str], conflict: str, deletes: Deletions
+    inventories: Mapping[str, Inventory], failures: Mapping[str, str], conflict: str, deletions: Deletions
 ) -> Plan:
     """Return the plan. `inventories` has each machine that was inspected, and `failures` the error of each
     machine that could not be."""
@@ -56,12 +57,16 @@ def plan_teardown(
     steps = [
         Step(phase, name, text, is_final=True)
         for name, inventory in inventories.items()
-        for phase, text in _steps_for(inventory, deletes)
+        for phase, text in _steps_for(inventory, deletions)
     ]
-    return Plan(sorted(steps, key=lambda step: step.phase.value), list(failures.items()), frozenset(failures))
+    return Plan(
+        sorted(steps, key=lambda step: step.phase.value),
+        problems=list(failures.items()),
+        excluded=frozenset(failures),
+    )
 
 
-def _steps_for(inventory: Inventory, deletes: Deletions) -> Iterator[tuple[Phase, str]]:
+def _steps_for(inventory: Inventory, deletions: Deletions) -> Iterator[tuple[Phase, str]]:
     if inventory["has_renewal"]:
         yield Phase.END_RENEWAL, "stop renewing certificates, and delete the keys used for that"
     if BACKUP_UNIT in inventory["services"]:
@@ -70,14 +75,15 @@ def _steps_for(inventory: Inventory, deletes: Deletions) -> Iterator[tuple[Phase
         yield Phase.STOP, f"stop {', '.join(servers)}"
     if inventory["has_programs"]:
         yield Phase.UNINSTALL, "uninstall raftd"
-    if inventory["data"] and deletes.data:
+    if inventory["data"] and deletions.data:
         yield Phase.DELETE_DATA, f"delete the data in {', '.join(inventory['data'])}"
-    if inventory["backup"] and deletes.backup:
+    if inventory["backup"] and deletions.backup:
         yield Phase.DELETE_BACKUP, f"delete the backup in {inventory['backup'][0].rpartition('/')[0]}"
     if inventory["settings"]:
         yield Phase.DELETE_SETTINGS, "delete its keys and settings"
-    if (deletes.data or not inventory["data"]) and (deletes.backup or not inventory["backup"]):
-        yield Phase.RELEASE, "release it for other clusters"
+    # Keep the claim as long as data or a backup remains on the machine.
+    if (deletions.data or not inventory["data"]) and (deletions.backup or not inventory["backup"]):
+        yield Phase.RELEASE_CLAIM, "release it for other clusters"
 
 
 def _server_units(inventory: Inventory) -> list[str]:
@@ -94,12 +100,13 @@ class Teardown:
         logins: Logins,
         wait_s: float,
         progress: Callable[[str], None],
-        deletes: Deletions,
+        deletions: Deletions,
     ) -> None:
         self._folders = folders
         self._logins = logins
-        self._deletions = deletes
+        self._deletions = deletions
         self._description = description = folders.in_service()
+        # Include the machines that were retired from the cluster, whose certificates are revoked.
         self._machines = [*description.machines, *(machine for machine in folders.revoked() if machine.ssh)]
         progress("checking the machines")
         logins.open(self._machines)
@@ -112,7 +119,7 @@ class Teardown:
             except Refused as refused:
                 failures[machine.name] = str(refused)
         conflict = explain_conflicts(claimed, folders.manifest(), folders.certificates.ca_bundle())
-        self.plan = plan_teardown(self._inventories, failures, conflict, deletes)
+        self.plan = plan_teardown(self._inventories, failures, conflict, deletions)
         self.outcomes = self.plan.begin([machine.name for machine in self._machines])
 
     def apply(self) -> None:
@@ -125,6 +132,7 @@ class Teardown:
                 partial(self._run, phase), [machine for machine in self._machines if machine.name in names]
             )
         for outcome in self.outcomes.by_name.values():
+            # The summary is shown only for a machine that has neither changes nor failures.
             outcome.summary = "nothing to remove"
         nodes = {node.name for node in self._description.of(Role.NODE)}
         if (
@@ -132,6 +140,7 @@ class Teardown:
             and nodes & self._inventories.keys()
             and nodes.isdisjoint(self.outcomes.dropped)
         ):
+            # The data of all nodes is gone, so the next delivery must bootstrap a new cluster.
             self._folders.unmark_bootstrapped()
 
     def leftovers(self) -> Iterator[str]:
@@ -192,7 +201,7 @@ class Teardown:
                 {"paths": inventory["settings"]},
                 "deleted its keys and settings",
             ),
-            Phase.RELEASE: (removal.delete, {"paths": inventory["claim"]}, "released"),
+            Phase.RELEASE_CLAIM: (removal.delete, {"paths": inventory["claim"]}, "released"),
         }
         function, arguments, change = calls[phase]
         with self.outcomes.catching(machine.name):

@@ -161,7 +161,7 @@ async def test_a_slow_grant_is_lost_only_if_it_has_expired(autojump_clock, serve
 
 @pytest.fixture
 def suspend(monkeypatch):
-    monkeypatch.setattr(suspensions, "_known_s", 0.0)
+    monkeypatch.setattr(suspensions, "_total_suspended_s", 0.0)
     monkeypatch.setattr(suspensions, "_measure_s", lambda: 0.0)
     return lambda seconds: monkeypatch.setattr(suspensions, "_measure_s", lambda: seconds)
 

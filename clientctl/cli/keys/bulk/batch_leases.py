@@ -51,7 +51,7 @@ class BatchLeases:
         try:
             await self._calls.make(grant)
         except InvalidRequest as error:
-            if not errors.LEASE_EXISTS.matches(error):
+            if not errors.LEASE_EXISTS.matches(error):  # an earlier attempt has succeeded
                 raise
 
     async def _revoke_if_unused(self, lease: int) -> None:

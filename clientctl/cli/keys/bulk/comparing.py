@@ -37,23 +37,25 @@ async def compare_all(calls: Calls, batch: Batch) -> list[Found]:
     if (pairs := await _read_as_range(calls, batch)) is None:
         request = txn_request([], [range_request(record.key) for record in batch])
         if (reply := await calls.transact(batch, request)) is None:
+            # The server has refused a transaction of this size.
             return [found for half in halves(batch) for found in await compare_all(calls, half)]
         pairs = [pair for answer in reply.responses for pair in answer.response_range.kvs]
     by_key = {pair.key: pair for pair in pairs}
-    return [_found(record, by_key.get(record.key)) for record in batch]
+    return [_compare_with(record, by_key.get(record.key)) for record in batch]
 
 
 async def _compare_one(calls: Calls, record: Record) -> Found:
     read = partial(calls.client.execute_range, range_request(record.key))
     reply = await calls.make_for([record], read)
     assert reply is not None
-    return _found(record, reply.kvs[0] if reply.kvs else None)
+    return _compare_with(record, reply.kvs[0] if reply.kvs else None)
 
 
 async def _read_as_range(calls: Calls, batch: Batch) -> Sequence[KeyValue] | None:
     """Read from the first key to the last, which is much cheaper than key by key. Return None if other keys
     lie between them, or the range is forbidden in part."""
     keys = {record.key for record in batch}
+    # Read only the keys first, so that no values of other keys are fetched.
     for keys_only in (True, False):
         request = range_request(batch[0].key, batch[-1].key + b"\0", limit=len(batch), keys_only=keys_only)
         reply = await calls.make_for(batch, partial(calls.client.execute_range, request))
@@ -65,7 +67,7 @@ async def _read_as_range(calls: Calls, batch: Batch) -> Sequence[KeyValue] | Non
     return reply.kvs
 
 
-def _found(record: Record, pair: KeyValue | None) -> Found:
+def _compare_with(record: Record, pair: KeyValue | None) -> Found:
     if pair is None:
         return Found(record, State.NEW, 0)
     is_equal = pair.value == record.value and bool(pair.lease) == bool(record.ttl)

@@ -60,10 +60,10 @@ async def _write_keys(client: Client, prefix: bytes, output: ExportOutput, *, le
 
 def _line(pair: KeyValue, ttl_s: int) -> bytes:
     ttl = f', "ttl": {ttl_s}' if ttl_s else ""
-    return f"{{{_member('key', pair.key)}, {_member('value', pair.value)}{ttl}}}".encode()
+    return f"{{{_json_member('key', pair.key)}, {_json_member('value', pair.value)}{ttl}}}".encode()
 
 
-def _member(name: str, data: bytes) -> str:
+def _json_member(name: str, data: bytes) -> str:
     try:
         return f'"{name}": {encode_basestring(data.decode())}'
     except UnicodeDecodeError:

@@ -35,27 +35,29 @@ class ExportOutput:
         """Write lines, which are JSON objects without a newline."""
         if not lines:
             return
+        # Hold back the closing brace of the last line until the next write.
         data = (self._held_back + b"\n".join(lines)).removesuffix(b"}")
         start, self._held_back = 0, _LINE_END
         while start < len(data):
             end = start + _ATOMIC_WRITE_BYTES
+            # If this write would end at the end of a line, end it before the closing brace instead.
             if (line_end := data.find(_LINE_END, end - len(_LINE_END), end + 1)) >= 0:
                 end = line_end
             write(data[start:end])
             start = end
 
     def __exit__(self, _: object, failure: BaseException | None, __: object) -> None:
-        is_cut = isinstance(failure, NotShown)
+        has_write_failed = isinstance(failure, NotShown)
         try:
-            if not is_cut:
+            if not has_write_failed:
                 write(self._held_back + (b"" if failure is None else _INCOMPLETE))
         except NotShown:
-            is_cut = True
+            has_write_failed = True
             if failure is None:
                 raise
         finally:
             if self._file is not None:
-                self._file.close(is_cut=is_cut)
+                self._file.close(has_write_failed=has_write_failed)
 
 
 class _OutputFile:
@@ -71,14 +73,14 @@ class _OutputFile:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = os.dup(descriptor)  # a failed `write` closes the original
-        self._earlier_bytes = os.fstat(descriptor).st_size
+        self._initial_bytes = os.fstat(descriptor).st_size
 
-    def close(self, *, is_cut: bool) -> None:
-        """If the export `is_cut`, remove it from the file, which makes room for the line that reports the
-        failure."""
+    def close(self, *, has_write_failed: bool) -> None:
+        """If a write has failed, remove the export from the file, which makes room for the line that reports
+        the failure."""
         with suppress(OSError):  # the original failure is reported instead
-            if is_cut:
-                os.ftruncate(self._descriptor, self._earlier_bytes)
+            if has_write_failed:
+                os.ftruncate(self._descriptor, self._initial_bytes)
                 os.lseek(self._descriptor, 0, os.SEEK_END)
                 os.write(self._descriptor, _INCOMPLETE)
         os.close(self._descriptor)

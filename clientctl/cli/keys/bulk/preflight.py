@@ -1,7 +1,8 @@
 """Finds out, before an import writes anything, whether the cluster would refuse one of its records.
 
 etcd's API has no dry run, and a client can read neither the server's size limit nor its own permissions. So
-these checks send real writes that are built to have no effect, and look at how the server rejects them.
+these checks send real writes that are built to have no effect, and look at how the server rejects them. A
+put's *guard* is the comparison that makes it depend on the key's mod revision.
 """
 
 import re

@@ -7,7 +7,8 @@ from clientctl.cli.keys.bulk.comparing import Found, State
 
 
 class Tally:
-    """A key is *in place* once the cluster has the record's value, whether or not we had to write it."""
+    """Counts the keys of an import. A key is *in place* once the cluster has the record's value, whether or
+    not we had to write it."""
 
     def __init__(self) -> None:
         self.states: Counter[State] = Counter()
@@ -23,6 +24,7 @@ class Tally:
         self.in_doubt.update((found.record.key, found.state) for found in sent)
 
     def count(self, in_place: Sequence[Found]) -> None:
+        """Count keys that are now in place."""
         for record, state, _ in in_place:
             state_before_doubt = self.in_doubt.pop(record.key, None)
             if state_before_doubt is not None and state is State.EQUAL:

@@ -31,6 +31,7 @@ class Chain:
         return replace(self, segments=[*self.segments, segment])
 
     def rebased(self, snapshot: Entry) -> Chain:
+        """Return the chain that starts from a newer snapshot."""
         return Chain(snapshot, [segment for segment in self.segments if segment.revision > snapshot.revision])
 
     def check_last(self, repository: Repository) -> None:
@@ -68,8 +69,8 @@ class Chain:
             if segment.name not in ours and segment.revision > max(segment.after, self.base.revision)
         ]
         checks = [check for check in timeline.of_kind(VERIFIED) if check.position > self.base.position]
-        # The uploader of a clone verifies its own snapshot, and only the checks of that snapshot reveal the
-        # clone. So one check of each snapshot is needed.
+        # The uploader of a clone (a copy of the cluster that has the same id) verifies its own snapshot, and
+        # only the checks of that snapshot reveal the clone. So one check of each snapshot is needed.
         newest_by_snapshot = {check.anchor: check for check in checks}
         return [*changes[-1:], *newest_by_snapshot.values()]
 

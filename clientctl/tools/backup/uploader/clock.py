@@ -2,11 +2,17 @@
 persists."""
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 import trio
 
 from clientctl.tools.backup import config
 from clientctl.tools.backup.times import format_time
+
+
+class _Jump(NamedTuple):
+    offset_s: float
+    first_seen_s: float
 
 
 class SteadyClock:
@@ -18,9 +24,8 @@ class SteadyClock:
         self._say = say
         self._offset_s: float | None = None
         """The time of day, minus the monotonic time."""
-        self._step: tuple[float, float] | None = None
-        """After a jump that is not accepted yet: the new offset, and the monotonic time at which it was first
-        seen."""
+        self._jump: _Jump | None = None
+        """A jump that is not accepted yet."""
         self._last_ms = 0
 
     def now_ms(self) -> int:
@@ -28,12 +33,15 @@ class SteadyClock:
         monotonic_s = trio.current_time()
         offset_s = wall_ms / 1000 - monotonic_s
         if self._offset_s is None or abs(offset_s - self._offset_s) <= config.CLOCK_STEP_S:
-            self._offset_s, self._step = offset_s, None
-        elif self._step is None or abs(offset_s - self._step[0]) > config.CLOCK_STEP_S:
-            self._step = offset_s, monotonic_s
+            self._offset_s = offset_s
+            self._jump = None
+        elif self._jump is None or abs(offset_s - self._jump.offset_s) > config.CLOCK_STEP_S:
+            self._jump = _Jump(offset_s, monotonic_s)
             self._say(f"the clock has jumped to {format_time(wall_ms)}; ignoring the jump unless it persists")
-        elif monotonic_s - self._step[1] >= config.CLOCK_SETTLE_S:
-            self._offset_s, self._step, self._last_ms = offset_s, None, 0
+        elif monotonic_s - self._jump.first_seen_s >= config.CLOCK_SETTLE_S:
+            self._offset_s = offset_s
+            self._jump = None
+            self._last_ms = 0  # let the time go back
             self._say(f"accepting the clock's jump to {format_time(wall_ms)}")
         self._last_ms = max(self._last_ms, round((monotonic_s + self._offset_s) * 1000))
         return self._last_ms

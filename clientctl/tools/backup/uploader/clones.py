@@ -1,5 +1,8 @@
 """Tells whether the other uploaders of a timeline back up a clone: a cluster that runs from a copy of the
-same data directories, and so has the same id and, at first, the same history."""
+same data directories, and so has the same id and, at first, the same history.
+
+Each uploader keeps renewing a *mark*, an object that says how far it has written its timeline.
+"""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,9 @@
-"""Keeps the uploader's mark in the storage, from which a restore learns which timelines are being written."""
+"""Keeps the uploader's mark in the storage, from which a restore learns which timelines are being written.
+
+A *mark* is an empty object whose name says which timeline an uploader writes, and up to which revision. Its
+*turn* is a counter across all marks: the highest turn belongs to the uploader that wrote last. To *retire* a
+mark is to replace it by one that says that its uploader has stopped.
+"""
 
 import secrets
 import threading
@@ -78,7 +83,8 @@ class MarkWriter:
     def leave(self) -> None:
         """Record that the uploader has stopped permanently."""
         with self._lock:
-            old, self._mark, self._has_left = self._mark, None, True
+            old, self._mark = self._mark, None
+            self._has_left = True
             if self._volume:
                 self._volume.leave()
             if old:

@@ -30,9 +30,11 @@ class Snapshot:
     path: Path
     time_ms: int
     auth: int
+    """The result of `read_auth`, or 0 if users or roles changed during the download."""
     revision: int
     last_row: Row | None
     leases: dict[int, int]
+    """The TTL of each lease, by id."""
 
 
 @asynccontextmanager
@@ -49,7 +51,7 @@ async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snap
             raise NotDone(errors.DEADLINE_EXCEEDED, "the snapshot did not arrive in time")
         time_ms = context.clock.now_ms()
         auth = auth if auth == await read_auth(source.client) else 0
-        await source.revision()
+        await source.revision()  # raises if another cluster may have sent the snapshot
         # Only the file knows its revision: the cluster has moved on since.
         yield Snapshot(path, time_ms, auth, *await run_sync(describe, path, source.cluster_id))
     finally:

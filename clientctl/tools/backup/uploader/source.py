@@ -1,4 +1,5 @@
-"""Notices when the servers at the client's endpoints may have switched to another lineage."""
+"""Notices when the servers at the client's endpoints may have switched to another *lineage*: another history
+of the data, as after a restore."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

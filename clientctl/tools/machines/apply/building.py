@@ -13,6 +13,7 @@ from clientctl.tools.machines import source
 from clientctl.tools.machines.system_python.host import Refused
 
 REASON_LINES: Final = 3
+"""How many of the builder's last lines explain a failure."""
 _PROGRESS: Final = "building the release"
 
 
@@ -47,7 +48,7 @@ def build(
     if process.returncode:
         reason = "; ".join(lines) or "it was killed, probably for lack of memory; --pure needs less"
         raise Refused(f"this computer cannot build the release: {reason}")
-    archive = Path(lines[-1])
+    archive = Path(lines[-1])  # the builder prints the archive's path last
     if name not in archive.name:
         raise Refused(f"the build produced {archive.name} instead of {name}; give --software that file")
     return archive.read_bytes()

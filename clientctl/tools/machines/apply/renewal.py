@@ -21,35 +21,37 @@ def arrange(
 ) -> None:
     """Make the machine `renew_on` the only one that renews certificates, send it `files` (see
     `files_to_renew`), and authorize its SSH key on these machines."""
-    chosen = next((machine for machine in description.machines if machine.name == description.renew_on), None)
+    renewing_machine = next(
+        (machine for machine in description.machines if machine.name == description.renew_on), None
+    )
     key = ""
-    if chosen is not None and chosen.name not in outcomes.dropped:
-        with outcomes.catching(chosen.name):
-            key = logins.to(chosen).call(renewer.create_key)
+    if renewing_machine is not None and renewing_machine.name not in outcomes.dropped:
+        with outcomes.catching(renewing_machine.name):
+            key = logins.to(renewing_machine).call(renewer.create_key)
 
     def prepare(machine: Machine) -> None:
         with outcomes.catching(machine.name):
-            if machine != chosen:
+            if machine != renewing_machine:
                 _resign(machine, logins, outcomes)
-            # If the chosen machine is unreachable, leave its present key authorized.
+            # If the renewing machine is unreachable, leave its present key authorized.
             if key or not description.renew_on:
                 logins.to(machine).call(renewer.authorize, key=key)
 
     logins.each(prepare, machines)
-    if chosen is not None and chosen in machines and key:
-        with outcomes.catching(chosen.name):
-            call = logins.to(chosen).call
+    if renewing_machine is not None and renewing_machine in machines and key:
+        with outcomes.catching(renewing_machine.name):
+            call = logins.to(renewing_machine).call
             undelivered = call(renewer.take_over, timeout_s=FIRST_RENEWAL_TIMEOUT_S, files=files)
             if undelivered is not None:
-                outcomes.note(chosen.name, "renews the certificates daily, using the CA keys")
-                _report(undelivered, chosen, outcomes)
+                outcomes.note(renewing_machine.name, "renews the certificates daily, using the CA keys")
+                _report(undelivered, renewing_machine, outcomes)
 
 
-def _report(undelivered: Mapping[str, str], chosen: Machine, outcomes: Outcomes) -> None:
+def _report(undelivered: Mapping[str, str], renewing_machine: Machine, outcomes: Outcomes) -> None:
     """Report a failure for each machine that the renewal has not reached, unless that machine has failed
     already."""
     for name in sorted(undelivered.keys() - outcomes.dropped):
-        outcomes.fail(name, f"{chosen.name} cannot renew its certificates ({undelivered[name]})")
+        outcomes.fail(name, f"{renewing_machine.name} cannot renew its certificates ({undelivered[name]})")
 
 
 def withdraw(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:

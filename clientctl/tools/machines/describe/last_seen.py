@@ -19,7 +19,8 @@ class LastSeen(NamedTuple):
     lineage: Sequence[int] = ()
     """The cluster's id, and that of its oldest ancestor, which may be the same; empty if unknown."""
     backup: Settings = frozendict()
-    """The URL and the retention of the last backup, whose files outlast its uploader; empty if unknown."""
+    """The URL and the retention of the last backup, whose files remain after its uploader has stopped; empty
+    if unknown."""
 
     @classmethod
     def of_texts(cls, texts: Iterable[str]) -> LastSeen:
@@ -34,16 +35,16 @@ class LastSeen(NamedTuple):
         return cls.combined(copies)
 
     @classmethod
-    def of_status(cls, found: ClusterStatus) -> LastSeen:
+    def of_status(cls, status: ClusterStatus) -> LastSeen:
         """Build the record from the servers' reports. Without a leader, nodes may not know yet that
         authentication is on, so "off" counts as unknown then."""
-        reports = [*filter(None, [found.leader]), *(report for _, report in found.servers())]
+        reports = [*filter(None, [status.leader]), *(report for _, report in status.servers())]
         tables = [report.table for report in reports if report.table.cluster_id]
         if not tables:
             return cls()
         ids = [tables[0].cluster_id, *(fork.parent for fork in tables[0].history.ancestors)]
         has_auth = any(table.policy for table in tables if table.member_id)  # a proxy's may be stale
-        return cls(has_auth if has_auth or found.leader else None, [ids[0], ids[-1]])
+        return cls(has_auth if has_auth or status.leader else None, [ids[0], ids[-1]])
 
     @classmethod
     def combined(cls, copies: Sequence[LastSeen]) -> LastSeen:
@@ -59,7 +60,7 @@ class LastSeen(NamedTuple):
         return json.dumps(fields | {"backup": dict(self.backup)} if self.backup else fields)
 
 
-def is_open(found: ClusterStatus) -> bool:
+def is_open(status: ClusterStatus) -> bool:
     """True if the cluster is known to serve without authentication."""
-    leader = found.leader
-    return leader is not None and not any(report.table.policy for report in found.nodes.values())
+    leader = status.leader
+    return leader is not None and not any(report.table.policy for report in status.nodes.values())

@@ -1,4 +1,5 @@
-"""The part of a cluster's directory that the renewing machine gets."""
+"""The part of a cluster's directory that the *renewing machine* gets: the machine that renews all
+certificates daily. The *register* in that directory lists the holders of certificates."""
 
 import json
 from collections.abc import Mapping
@@ -27,6 +28,7 @@ def files_to_renew(description: Description, directory: Path, facts: Mapping[str
     paths += [path for machine in machines for path in public_files(directory / machine.name)]
     files = {path.relative_to(directory).as_posix(): read_text(path) or "" for path in paths}
     register = json.loads((directory / REGISTER_FILE).read_text())
+    # Keep only the machines under "holders", and leave the rest under OTHER_HOLDERS.
     others = register[OTHER_HOLDERS] = register["holders"]
     register["holders"] = {machine.name: others.pop(machine.name) for machine in machines}
     files[REGISTER_FILE] = json.dumps(register)

@@ -42,7 +42,7 @@ def lock(
         (machine for machine in machines if machine.ssh), key=lambda machine: canonical(machine.hosts[0])
     ):
         try:
-            other = logins.to(machine).call(
+            other_holder = logins.to(machine).call(
                 claim.lock,
                 timeout_s=wait_s + REQUEST_TIMEOUT_S,
                 progress=progress,
@@ -52,10 +52,10 @@ def lock(
         except Refused as refused:
             logins.give_up(machine, str(refused))
             continue
-        if other:
+        if other_holder:
             raise InvalidSetup(
-                f"nothing was changed, because {machine.name} is locked by {other}; try again when it has "
-                "finished; if its computer has been offline for several minutes, kill that process"
+                f"nothing was changed, because {machine.name} is locked by {other_holder}; try again when "
+                "it has finished; if its computer has been offline for several minutes, kill that process"
             )
 
 
@@ -65,10 +65,10 @@ def read(machines: Sequence[Machine], logins: Logins) -> tuple[dict[str, Claim],
 
     def ask(machine: Machine) -> Claim | str:
         try:
-            found: Claim = logins.to(machine).call(claim.read, name=machine.name)
+            machine_claim: Claim = logins.to(machine).call(claim.read, name=machine.name)
         except Refused as refused:
             return str(refused)
-        return found
+        return machine_claim
 
     asked = {machine.name: machine for machine in machines if machine.ssh}
     answers = dict(zip(asked, logins.each(ask, asked.values()), strict=True))

@@ -53,22 +53,23 @@ def read_software(path: Path | None, *, is_pure: bool = False, processor: str = 
         raise InvalidSetup(f"give --software, with {_KINDS}")
     if (path / _INSTALLER).is_file():
         return _read_checkout(path, processor or "x86_64", is_pure=is_pure)
+    # Empty content makes the check of the label below refuse the path.
     content = b"" if path.is_dir() or path.stat().st_size > BYTES_MAX else path.read_bytes()
     if content.startswith(releases.PACKAGE_SIGNATURE):
         kind = Kind.PACKAGE
         files = _files_of_package(content)
-        top = r"\./usr/lib/raftd"
+        top_pattern = r"\./usr/lib/raftd"
     else:
         kind = Kind.ARCHIVE
         files = content
-        top = r"\d[^/]*"
+        top_pattern = r"\d[^/]*"
     patterns = ("release", "copyright", rf"lib/[^/]+/site-packages/{LOG_ENTRY_MODULE}")
-    label, notices, module = source.texts_in(files, (f"{top}/{pattern}" for pattern in patterns))
-    if not (found := re.fullmatch(r"(\S+-\w+) (\w+)\n", label)):
+    label, notices, module = source.texts_in(files, (f"{top_pattern}/{pattern}" for pattern in patterns))
+    if not (label_match := re.fullmatch(r"(\S+-\w+) (\w+)\n", label)):
         raise InvalidSetup(f"--software {path}: give {_KINDS}, of version {OLDEST_VERSION} or later")
     if kind is Kind.ARCHIVE and (damage := source.damage_of(path)):
         raise InvalidSetup(f"--software {path} is damaged ({damage}); copy or build it again")
-    return Software(path, kind, content, releases.describe(found[1], notices, module), found[2])
+    return Software(path, kind, content, releases.describe(label_match[1], notices, module), label_match[2])
 
 
 def own_checkout() -> Path | None:
@@ -99,4 +100,5 @@ def _files_of_package(package: bytes) -> bytes:
     """Return a package's data.tar, which follows its control.tar in the format of `ar`."""
     size = package[_CONTROL_HEADER_AT:][_SIZE_FIELD].strip()
     control_bytes = int(size) if size.isdigit() else len(package)
+    # `ar` pads each member to an even length.
     return package[_CONTROL_HEADER_AT + 2 * _HEADER_BYTES + control_bytes + control_bytes % 2 :]

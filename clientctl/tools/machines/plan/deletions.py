@@ -38,16 +38,16 @@ def deletions(seen: Observation, name: str) -> Iterator[str]:
     present = preview.retention if preview else {}
     for subject, settings in seen.coming_retention(name).items():
         others = [other.retention[subject] for other in seen.previews.values() if subject in other.retention]
-        earlier = [present[subject]] if subject in present else others
-        if subject == BACKUP and not earlier:
-            earlier = _of_stopped_backup(seen, name, settings)
+        old_settings = [present[subject]] if subject in present else others
+        if subject == BACKUP and not old_settings:
+            old_settings = _of_stopped_backup(seen, name, settings)
         for title, bound_of in _BOUNDS[subject].items():
             try:
-                new, olds = bound_of(settings), list(map(bound_of, earlier))
+                new, old_bounds = bound_of(settings), list(map(bound_of, old_settings))
             except ValueError:
                 continue  # no service starts with such a value
-            if olds and all(map(new.is_below, olds)):
-                old = min(olds, key=lambda bound: bound.amount)
+            if old_bounds and all(map(new.is_below, old_bounds)):
+                old = min(old_bounds, key=lambda bound: bound.amount)
                 yield f"change {title} from {old.text} to {new.text}, which deletes {_LOSSES[subject]}"
 
 

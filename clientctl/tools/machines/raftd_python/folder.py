@@ -31,10 +31,10 @@ def read_folder(folder: Path) -> dict[str, str]:
 
 def stray_files(folder: Path) -> list[Path]:
     """Return the settings and certificates in a folder that are not sent, because their names are unknown."""
-    taken = read_folder(folder)
+    sent = read_folder(folder)
     suffixes = (".toml", *PEM_SUFFIXES)
     return [
-        path for path in sorted(folder.glob("[!.]*")) if path.suffix in suffixes and path.name not in taken
+        path for path in sorted(folder.glob("[!.]*")) if path.suffix in suffixes and path.name not in sent
     ]
 
 

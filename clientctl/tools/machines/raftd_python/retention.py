@@ -34,30 +34,30 @@ _OF_NODE: Final = ("auto-compaction-mode", "auto-compaction-retention", "quota-b
 def retention_in(files: Mapping[str, str], root: str | None = None) -> dict[str, Settings]:
     """Return the settings of the `BACKUP` and of the node's `HISTORY`, if these files have them. With the
     `root` of the machine that has the files, also look for the `DEFAULT_LIMIT`."""
-    found: dict[str, Settings] = {}
+    settings: dict[str, Settings] = {}
     for name, text in files.items():
         with suppress(ValueError):  # no service starts with such a file
             if name == BACKUP_FILE:
-                found[BACKUP] = _of_backup(text) | ({} if root is None else _default_limit(text, root))
+                settings[BACKUP] = _of_backup(text) | ({} if root is None else _default_limit(text, root))
             elif unit_of(name).startswith("raftd@"):
                 given = {key.replace("_", "-"): str(value) for key, value in tomllib.loads(text).items()}
-                found[HISTORY] = {key: given[key] for key in _OF_NODE if key in given}
-    return found
+                settings[HISTORY] = {key: given[key] for key in _OF_NODE if key in given}
+    return settings
 
 
 def _of_backup(text: str) -> dict[str, str]:
     """Return the backup's settings from the text of backup.env. A flag overrides its variable, and if a flag
     is repeated, the last one counts."""
     variables = environment_of(text)
-    found = {flag: variables[name] for name, flag in _VARIABLES.items() if variables.get(name)}
+    settings = {flag: variables[name] for name, flag in _VARIABLES.items() if variables.get(name)}
     words = iter(shlex.split(variables.get("BACKUP_FLAGS", "")))
     for word in words:
         flag, equals, value = word.removeprefix("--").partition("=")
         if word.startswith("--") and flag in _VARIABLES.values():
-            found[flag] = value if equals else next(words, "")
+            settings[flag] = value if equals else next(words, "")
     if url := backup_url(text).rstrip("/"):
-        found[URL] = url
-    return found
+        settings[URL] = url
+    return settings
 
 
 def _default_limit(text: str, root: str) -> dict[str, str]:

@@ -34,6 +34,7 @@ def _set(table: Any, key: str, value: object) -> None:
     """Put a new key above the comments at the end of its table, because those introduce the next table."""
     body = table.value.body if isinstance(table, Table) else []
     comments = []
+    # Entries without a key are comments or blank lines.
     while body and body[-1][0] is None:
         comments.append(body.pop())
     table[key] = value

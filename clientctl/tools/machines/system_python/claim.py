@@ -1,5 +1,5 @@
-"""Tracks which cluster this machine belongs to, and which run may change it now. Functions may raise Refused
-or OSError."""
+"""Tracks which cluster this machine belongs to, which is its *claim*, and which run of `deliver` may change
+it now. Functions may raise Refused or OSError."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def lock(holder: str, wait_s: float, silence_s: float = SILENCE_MAX_S) -> str:
     hang_up_after(silence_s)
     path = Path(root() + LOCK_FILE)
     deadline = time.monotonic() + wait_s
-    is_told = False
+    has_announced_wait = False
     path.parent.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     while True:
@@ -80,8 +80,8 @@ def lock(holder: str, wait_s: float, silence_s: float = SILENCE_MAX_S) -> str:
             return ""
         if time.monotonic() >= deadline or hung_up.wait(LOCK_POLL_S):
             return other
-        if not is_told:
+        if not has_announced_wait:
             progress(f"waiting for {other}")
-            is_told = True
+            has_announced_wait = True
     path.write_text(f"{holder}, process {os.getpid()} there", "utf-8")
     return ""

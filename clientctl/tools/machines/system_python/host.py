@@ -75,6 +75,7 @@ def entries_of(directory: Path) -> list[Path]:
 def has_data(directory: Path) -> bool:
     """True if a node's directory holds the data of a member, or of a former one."""
     files = {entry.name for entry in entries_of(directory)} - {NEW_CLUSTER}
+    # NO-DATA marks a directory that has neither a cluster nor a restored snapshot.
     return bool(files) and (_NO_DATA not in files or _FORMER_MEMBER in files)
 
 

@@ -1,4 +1,5 @@
-"""Runs on a machine, as root: receives files from the laptop, and hands out a release for another machine.
+"""Runs on a machine, as root: receives files from the operator's computer, and hands out a release for
+another machine.
 
 Files travel in parts, and have no names on the disk, so nothing is left of them if the connection ends.
 Functions may raise Refused or OSError.
@@ -36,11 +37,11 @@ def receive(name: str, offset: int, content: bytes) -> None:
 def take_file(name: str, digest: str) -> IO[bytes]:
     """Return a received file whose SHA-256 is `digest`. Closing it deletes it."""
     file = _received.pop(name)
-    found = hashlib.sha256()
+    checksum = hashlib.sha256()
     file.seek(0)
     while part := file.read(PART_BYTES):
-        found.update(part)
-    if found.hexdigest() != digest:
+        checksum.update(part)
+    if checksum.hexdigest() != digest:
         file.close()
         raise Refused(f"{name} was damaged in transit, so nothing was installed; run deliver again")
     file.seek(0)

@@ -244,7 +244,7 @@ async def test_a_lost_answer_is_retried(capfdbinary: pytest.CaptureFixture[bytes
 @pytest.mark.parametrize("command", [["put", "k", "v"], ["del", "k"], ["lease", "grant", "60"]], ids=" ".join)
 def test_a_write_in_doubt_is_not_repeated_in_another_lineage(node, monkeypatch, capfd, command):
     """Its session's id may be somebody else's there."""
-    real = fast_session._result
+    real = fast_session._send_and_wait
 
     def result(connection, session, *arguments):
         if session:
@@ -253,7 +253,7 @@ def test_a_write_in_doubt_is_not_repeated_in_another_lineage(node, monkeypatch, 
         registered.cluster_id ^= 1
         return answer._replace(body=registered.SerializeToString())
 
-    monkeypatch.setattr(fast_session, "_result", result)
+    monkeypatch.setattr(fast_session, "_send_and_wait", result)
     assert run(["--endpoints", node, *PATIENT, *command]) != 0
     assert OTHER_LINEAGE.text in capfd.readouterr().err
 

@@ -151,7 +151,7 @@ def test_a_teardown_deletes_only_what_it_is_told_to(data, backup):
     found = {"services": ["raftd@n1"], "has_renewal": True, "has_programs": True, "settings": ["/key"]}
     found |= {"data": ["/data"], "backup": ["/backup/0001-a"]}
     made = teardown.plan_teardown({"n1": found}, {}, "", teardown.Deletions(data, backup))
-    phases = (teardown.Phase.DELETE_DATA, teardown.Phase.DELETE_BACKUP, teardown.Phase.RELEASE)
+    phases = (teardown.Phase.DELETE_DATA, teardown.Phase.DELETE_BACKUP, teardown.Phase.RELEASE_CLAIM)
     assert [bool(made.names_in(phase)) for phase in phases] == [data, backup, data and backup]
     assert not teardown.plan_teardown(
         {"n1": found}, {}, "it is older", teardown.Deletions(data, backup)
