@@ -74,7 +74,8 @@ class Subscription:
         self.created_revision = 0
         # How many times a server has created it.
         self.creations = 0
-        self.wants_all_progress = False
+        self.receives_private_progress = False
+        """True if this watch also gets the progress notifications that were not requested for all watches."""
         self.error: Exception | None = None
         self._stream = stream
         self._limits = limits
@@ -124,7 +125,7 @@ class Subscription:
 
     def request_own_progress(self) -> None:
         """Like `request_progress`, but the program's other watches do not see the notification."""
-        self.wants_all_progress = True
+        self.receives_private_progress = True
         self._stream.ask_progress(for_all=False)
 
     def close(self) -> None:
@@ -156,6 +157,7 @@ class Subscription:
         self.position.created(revision)
         self.stage = Stage.LIVE
         self.creations += 1
+        # At least 1, because 0 means that the watch has not been created.
         self.created_revision = self.created_revision or max(revision, 1)
         self._wake_readers()
 

@@ -237,7 +237,7 @@ class WatchStreams:
         self._unanswered_progress = max(0, self._unanswered_progress - 1)
         self._progress_owed_to_all = max(0, self._progress_owed_to_all - 1)
         for watch in list(self._live_by_id.values()):
-            if is_for_all or watch.wants_all_progress:
+            if is_for_all or watch.receives_private_progress:
                 self._deliver(watch, response)
 
     def _deliver(self, watch: Subscription, response: WatchResponse) -> None:

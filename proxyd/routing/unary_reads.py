@@ -48,7 +48,7 @@ class _Callers(Reader):
         self._calls = calls
         self._connections = connections
         self._on_answered = on_answered
-        """Called when the first results arrive."""
+        """Called once: at the first result or failure, or when all callers have left."""
         self._fetch = fetch
         self._is_answered = False
         self._unreleased_count = len(calls)
@@ -62,9 +62,11 @@ class _Callers(Reader):
             self._connections[result.id].on_replies((result.body,))
 
     def fetch_separately(self, read: WaitingRead) -> bool:
+        """Take a read whose reply is too large out of the batch, and make it as a call of its own. Return
+        True, because that is always possible for a unary call."""
         self._release(read.id)
         self._fetch(read, self._calls[read.id], self._connections[read.id])
-        self._note_answer()
+        self._on_progress()
         return True
 
     def on_caller_left(self) -> bool:
@@ -74,7 +76,7 @@ class _Callers(Reader):
             return False
         for index in range(len(self._calls)):
             self._release(index)
-        self._note_answer()
+        self._on_progress()
         return True
 
     def _finish(self, results: Sequence[ReadResult]) -> None:
@@ -82,7 +84,7 @@ class _Callers(Reader):
             index, code, _, body = result
             self._release(index)
             self._calls[index].finish(body if code == errors.OK else result.status())
-        self._note_answer()
+        self._on_progress()
 
     def _release(self, index: int) -> None:
         self._connections[index].reads -= 1
@@ -91,9 +93,9 @@ class _Callers(Reader):
     def _fail(self, error: Exception) -> None:
         """Fail the calls that have no result yet."""
         end_all(self._calls, error)
-        self._note_answer()
+        self._on_progress()
 
-    def _note_answer(self) -> None:
+    def _on_progress(self) -> None:
         if not self._unreleased_count:
             # Break the reference cycle, which would keep all calls alive until a garbage collection.
             self.finish, self.fail = _reject_second_result, _log_failure
@@ -147,7 +149,8 @@ class UnaryReads(ReadBatches):
             deadline = waiting_deadline(self._table, call.deadline, now)
             # Connections with few reads count as one client, so that a node reads their keys together.
             client = connection.number if connection.reads > BUSY_CALLS else 0
-            reads.append(WaitingRead(index, request, txn, 0, deadline, client))
+            min_revision = 0  # etcd's API has no such field
+            reads.append(WaitingRead(index, request, txn, min_revision, deadline, client))
         callers = _Callers(calls, connections, on_answered, self._fetch_large)
         withdraw = partial(self._withdraw, callers)
         for call in calls:

@@ -6,9 +6,12 @@ lists all members with alarms, so that every node can show the alarms and alread
 leader. Alarms are not in the log: they are local conditions, and applying an entry must not depend on them.
 
 As in etcd, an operator may also raise NOSPACE for member 0. This *cluster-wide* alarm is held by the member
-that received the request.
+that received the request. The peer protocol calls it "common".
 
 An alarm that an operator has raised ends when the member that holds it restarts.
+
+Each member also has a *verdict* on its data: AGREES with the majority, DIFFERS from it (the member then
+refuses reads), or is UNDECIDED because there is no majority (the cluster then refuses writes).
 """
 
 import math
@@ -39,7 +42,7 @@ from raftd.store import Space, Store, WriteTransaction
 
 log = get_logger()
 
-_TELL = peer_pb2.AlarmRequest.TELL
+_REPORT = peer_pb2.AlarmRequest.TELL
 CLUSTER_WIDE: Final = 0
 """The member id of the cluster-wide alarm."""
 
@@ -48,15 +51,15 @@ FIRST_REPORTS_S: Final = ATTEMPT_S / 2
 
 
 class Alarms:
-    """`own` is this member's NOSPACE alarm, and `own_data` its CORRUPT alarm. `compacts` means that history
-    is compacted when space runs short."""
+    """The alarms of all members, as this node knows them. `space_alarm` and `corrupt_alarm` are its own.
+    `compacts` means that history is compacted when space runs short."""
 
     def __init__(
-        self, node: Node, links: PeerLinks, store: Store, own: SpaceAlarm, *, compacts: bool = False
+        self, node: Node, links: PeerLinks, store: Store, space_alarm: SpaceAlarm, *, compacts: bool = False
     ) -> None:
         self._compacts = compacts
-        self.own = own
-        self.own_data = CorruptAlarm(store)
+        self.space_alarm = space_alarm
+        self.corrupt_alarm = CorruptAlarm(store)
         self._node = node
         self._links = links
         self._store = store
@@ -69,6 +72,8 @@ class Alarms:
         """The other members for which writes are stalled while they reclaim space, with expiry times. Known
         only to the leader."""
         self._others_on_reserve: dict[int, float] = {}
+        """The other members whose disks are completely full, so that they only have their preallocated
+        journal left, with expiry times."""
         self._holds_cluster_wide = False
         """True if this member holds the cluster-wide alarm."""
         self._others_cluster_wide: dict[int, float] = {}
@@ -79,7 +84,7 @@ class Alarms:
         self._reporters: set[int] = set()
         """The members that have reported to this node. It is filled only until `are_known` is true."""
         self._reports_due_at = math.inf
-        node.gates.stall_writes(True)
+        node.gates.stall_writes(True)  # until the other members' alarms are known
         # An alarm from before a restart must apply to the very first read.
         self._publish_own_verdict()
         node.applier.after_apply.append(self._check_divergence)
@@ -89,7 +94,7 @@ class Alarms:
         worker thread, so this may block. The alarm is then durable before the entry is flushed, and in force
         before anything reads the entry's effects."""
         divergence = applied.divergence
-        alarm = self.own_data
+        alarm = self.corrupt_alarm
         if divergence is None or alarm.has_diverged or alarm.verdict == peer_pb2.DIFFERS:
             return
         alarm.judge(peer_pb2.UNDECIDED if divergence.is_ahead else peer_pb2.DIFFERS, has_diverged=True)
@@ -97,8 +102,8 @@ class Alarms:
         log.error(_AHEAD_EVENT if divergence.is_ahead else _BEHIND_EVENT, reason=divergence.reason)
 
     def _publish_own_verdict(self) -> None:
-        self._node.reads.has_wrong_data = self.own_data.verdict == peer_pb2.DIFFERS
-        self._node.gates.is_corrupt |= self.own_data.has_diverged
+        self._node.reads.has_wrong_data = self.corrupt_alarm.verdict == peer_pb2.DIFFERS
+        self._node.gates.is_corrupt |= self.corrupt_alarm.has_diverged
 
     async def run(self) -> None:
         """Monitor the disk and report to the leader, until cancelled. Store errors propagate and stop the
@@ -109,14 +114,19 @@ class Alarms:
             self._check_space(space)
             await self.exchange()
             awaits_reports = not self.are_known and self._node.has_leader
-            with trio.move_on_after(RETRY_S if awaits_reports else self.own.check_after_s(space)):
+            with trio.move_on_after(RETRY_S if awaits_reports else self.space_alarm.check_after_s(space)):
                 await changed.wait()
                 if self.are_known and not self._has_any_alarm():
                     # With no alarm to report, let the new leader handle its first writes first.
                     await trio.sleep(RETRY_S)
 
     def _has_any_alarm(self) -> bool:
-        return bool(self.raised() or self.corrupt() or self.own.is_reclaiming or self._node.health.condition)
+        return bool(
+            self.out_of_space()
+            or self.corrupt()
+            or self.space_alarm.is_reclaiming
+            or self._node.health.condition
+        )
 
     @property
     def are_known(self) -> bool:
@@ -145,21 +155,21 @@ class Alarms:
         is_complete = has_majority and not any(self._links.connected().get(voter) for voter in silent_voters)
         return is_complete or now >= self._reports_due_at
 
-    def raised(self) -> list[int]:
+    def out_of_space(self) -> list[int]:
         """Return the members known to be out of space, and `CLUSTER_WIDE` if that alarm is raised."""
         now = awake_time()
         is_cluster_wide = self._holds_cluster_wide or any(
             until > now for until in self._others_cluster_wide.values()
         )
-        members = self._members_with(self.own.is_raised, self._others_out_of_space)
+        members = self._members_with(self.space_alarm.is_raised, self._others_out_of_space)
         return [CLUSTER_WIDE, *members] if is_cluster_wide and CLUSTER_WIDE not in members else members
 
     def corrupt(self) -> list[int]:
         """Return the members known to have a CORRUPT alarm."""
-        return self._members_with(self.own_data.is_raised, self._others_corrupt)
+        return self._members_with(self.corrupt_alarm.is_raised, self._others_corrupt)
 
     def _members_on_reserve(self) -> list[int]:
-        return self._members_with(self.own.is_on_reserve, self._others_on_reserve)
+        return self._members_with(self.space_alarm.is_on_reserve, self._others_on_reserve)
 
     def _members_with(self, is_own: bool, others: Mapping[int, float]) -> list[int]:
         """Return the members that have one kind of alarm: this member if `is_own`, and those `others` whose
@@ -194,16 +204,16 @@ class Alarms:
 
     def _own_alarms(self) -> peer_pb2.AlarmRequest:
         return peer_pb2.AlarmRequest(
-            action=_TELL,
+            action=_REPORT,
             sender=self._node.node_id,
-            is_raised=self.own.is_raised,
-            is_reclaiming=self.own.is_reclaiming,
-            is_on_reserve=self.own.is_on_reserve,
-            verdict=self.own_data.verdict,
+            is_raised=self.space_alarm.is_raised,
+            is_reclaiming=self.space_alarm.is_reclaiming,
+            is_on_reserve=self.space_alarm.is_on_reserve,
+            verdict=self.corrupt_alarm.verdict,
             keeps_common=self._holds_cluster_wide,
         )
 
-    async def take(self, request: peer_pb2.AlarmRequest) -> peer_pb2.AlarmReply:
+    async def handle_request(self, request: peer_pb2.AlarmRequest) -> peer_pb2.AlarmReply:
         """Handle another member's alarm call: a report to the leader, or a command for this member's own
         alarm."""
         if request.ends_common:
@@ -214,15 +224,15 @@ class Alarms:
                 await self.exchange()
         if request.action == peer_pb2.AlarmRequest.JUDGE:
             await self._accept_verdict(request.verdict)
-        elif request.action != _TELL:
-            await self.order(raised=request.action == peer_pb2.AlarmRequest.ACTIVATE)
+        elif request.action != _REPORT:
+            await self.set_space_alarm(raised=request.action == peer_pb2.AlarmRequest.ACTIVATE)
         elif not self._node.is_leader:
             return peer_pb2.AlarmReply(not_leader=True)
         else:
             await self._take_report(request)
         self._update_gates()
         return peer_pb2.AlarmReply(
-            raised=self.raised(), corrupt=self.corrupt(), on_reserve=self._members_on_reserve()
+            raised=self.out_of_space(), corrupt=self.corrupt(), on_reserve=self._members_on_reserve()
         )
 
     async def _take_report(self, request: peer_pb2.AlarmRequest) -> None:
@@ -257,16 +267,17 @@ class Alarms:
             await self.exchange()
 
     async def _accept_verdict(self, verdict: peer_pb2.Verdict.ValueType) -> None:
-        is_overruled = self.own_data.has_diverged and verdict != peer_pb2.AGREES
-        if verdict != self.own_data.verdict and not is_overruled:
-            if self.own_data.has_diverged:
-                await self._flush_log()
-            await trio.to_thread.run_sync(self.own_data.judge, verdict)
+        # A member that has seen its own data diverge keeps its verdict until it is told that it AGREES.
+        keeps_own_verdict = self.corrupt_alarm.has_diverged and verdict != peer_pb2.AGREES
+        if verdict != self.corrupt_alarm.verdict and not keeps_own_verdict:
+            if self.corrupt_alarm.has_diverged:
+                await self._apply_and_flush_entries()
+            await trio.to_thread.run_sync(self.corrupt_alarm.judge, verdict)
             emit = log.info if verdict == peer_pb2.AGREES else log.error
             emit(_VERDICT_EVENTS[verdict])
         await self.exchange()
 
-    async def _flush_log(self) -> None:
+    async def _apply_and_flush_entries(self) -> None:
         """Wait until the entries that are in the log now have been applied and flushed. They were evaluated
         before the divergence was known, so applying one of them later would raise the alarm again."""
         barrier = Read(read_nothing, needs_flush=True, internal=True, deadline=current_time() + ATTEMPT_S)
@@ -275,12 +286,12 @@ class Alarms:
         with suppress(Status):
             await run_read(self._node.read, barrier)
 
-    async def order(self, *, raised: bool) -> None:
+    async def set_space_alarm(self, *, raised: bool) -> None:
         """Raise or clear this member's NOSPACE alarm for an operator, and report that to the leader if it is
         reachable. The alarm stays raised while the disk is full."""
         space = await trio.to_thread.run_sync(self._store.space)
-        self.own.used_bytes = space.used_bytes
-        self.own.set_manually(raised=raised)
+        self.space_alarm.used_bytes = space.used_bytes
+        self.space_alarm.set_manually(raised=raised)
         self._check_space(space)
         await self.exchange()
 
@@ -318,24 +329,28 @@ class Alarms:
 
     def write_refused(self, space: Space) -> None:
         """See `SpaceAlarm.write_refused`."""
-        self.own.write_refused(space, current_time())
+        self.space_alarm.write_refused(space, current_time())
         self._check_space(space)
 
     def _check_space(self, space: Space) -> None:
         # While some space is left, a slow member counts as healthy, because it has time to catch up.
         can_wait = not is_exhausted(space)
-        self.own.update(
+        self.space_alarm.update(
             space,
             current_time(),
             can_compact=self.can_compact(space),
             is_dispensable=self._node.health.is_dispensable(self._node.node_id, counts_slow=can_wait),
         )
-        self._node.health.note(HealthCondition.FULL_DISK, self.own.is_disk_full)
+        self._node.health.note(HealthCondition.FULL_DISK, self.space_alarm.is_disk_full)
         self._update_gates()
-        if self.own.is_raised is not self._was_out_of_space:
-            self._was_out_of_space = self.own.is_raised
-            sizes = {"used": space.used_bytes, "quota": self.own.quota_bytes, "free": space.free_bytes}
-            if self.own.is_raised:
+        if self.space_alarm.is_raised is not self._was_out_of_space:
+            self._was_out_of_space = self.space_alarm.is_raised
+            sizes = {
+                "used": space.used_bytes,
+                "quota": self.space_alarm.quota_bytes,
+                "free": space.free_bytes,
+            }
+            if self.space_alarm.is_raised:
                 log.warning("this member is out of space: the cluster is rejecting new data", **sizes)
             else:
                 log.info("this member has enough space again", **sizes)
@@ -343,13 +358,13 @@ class Alarms:
     def _update_gates(self) -> None:
         """Make the node's handling of writes and reads follow the known alarms."""
         node = self._node
-        verdict = self.own_data.verdict
+        verdict = self.corrupt_alarm.verdict
         if not self.are_known and self._has_first_reports():
             node.gates.alarms_known.set()
         # Learners do not count: they can still be replaced by a node with more space.
-        node.gates.lacks_space = not {CLUSTER_WIDE, *node.voters}.isdisjoint(self.raised())
+        node.gates.lacks_space = not {CLUSTER_WIDE, *node.voters}.isdisjoint(self.out_of_space())
         node.reserve.set_in_use(not set(node.voters).isdisjoint(self._members_on_reserve()))
-        reclaiming = self._members_with(self.own.is_reclaiming, self._others_reclaiming)
+        reclaiming = self._members_with(self.space_alarm.is_reclaiming, self._others_reclaiming)
         node.gates.stall_writes(not self.are_known or not set(node.voters).isdisjoint(reclaiming))
         node.gates.is_corrupt = bool(
             self._members_with(verdict == peer_pb2.UNDECIDED, self._others_undecided)

@@ -113,7 +113,7 @@ class CorruptionCheck:
         for _ in range(COMPARISON_ATTEMPTS):
             voters, revision = self._node.voters, self._node.revision
             if len(voters) == 1:
-                if not self._alarms.own_data.has_diverged:
+                if not self._alarms.corrupt_alarm.has_diverged:
                     await self._deliver_verdicts(dict.fromkeys(voters, AGREES), revision)
                 return True
             answers = await self._collect_hashes(voters, revision)
@@ -171,7 +171,7 @@ class CorruptionCheck:
         results: list[KeyValueHash] = []
 
         def step(reader: Reader, budget: Budget) -> bytes:
-            if self._alarms.own_data.has_diverged:
+            if self._alarms.corrupt_alarm.has_diverged:
                 raise errors.CORRUPT.status()
             try:
                 final_hash = history.step(reader)
@@ -207,9 +207,9 @@ class CorruptionCheck:
         node, alarms = self._node, self._alarms
         while True:
             await trio.sleep(INTERVAL_S)
-            if self._has_damage and alarms.own_data.verdict != DIFFERS:
+            if self._has_damage and alarms.corrupt_alarm.verdict != DIFFERS:
                 await alarms.judge(node.node_id, DIFFERS, math.inf)
-            if alarms.own_data.verdict != DIFFERS:
+            if alarms.corrupt_alarm.verdict != DIFFERS:
                 continue
             corrupt_members = alarms.corrupt()
             leader = node.soft_state.leader
@@ -224,7 +224,7 @@ class CorruptionCheck:
 
     async def _save_own_data(self) -> None:
         """Back up the tables before replacing them, because the majority may be the side that is wrong."""
-        if self._has_saved_own_data or self._has_damage or self._alarms.own_data.has_diverged:
+        if self._has_saved_own_data or self._has_damage or self._alarms.corrupt_alarm.has_diverged:
             return
         self._has_saved_own_data = True
         barrier = Read(read_nothing, linearizable=False, needs_flush=True, internal=True)

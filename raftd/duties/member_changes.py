@@ -337,7 +337,7 @@ class MemberChanges:
 
     def _unfit_members(self) -> list[int]:
         """Return the members that are out of space, or sick."""
-        return [*self._alarms.raised(), *self._node.health.conditions()]
+        return [*self._alarms.out_of_space(), *self._node.health.conditions()]
 
     def _caught_up_followers(self) -> list[int]:
         status = self._node.raft_status()

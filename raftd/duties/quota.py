@@ -43,7 +43,7 @@ class Quota:
         self._node = node
         self._store = store
         self._alarms = alarms
-        self._alarm = alarms.own
+        self._alarm = alarms.space_alarm
         self._budget_bytes = 0
         self._measuring = trio.Lock()
 

@@ -33,8 +33,7 @@ RENEW_TURN_S: Final = config.DEFRAGMENT_TURN_S / 4
 ASK_TIMEOUT_S: Final = 2 * ATTEMPT_S
 """The timeout of a request to the leader."""
 PHYSICAL_WAIT_S: Final = 3600.0
-"""How long a compaction with `physical` set waits for the old versions to be removed, if its caller has set
-no deadline."""
+"""The longest wait of `finish_compaction`, which serves a client's compaction request with `physical` set."""
 
 
 def is_fragmented(space: Space) -> bool:
@@ -110,18 +109,20 @@ class SpaceReclamation:
         return reply
 
     async def _compact_when_short(self) -> None:
+        """Ask the leader to compact, or to hurry a running compaction, whenever this member is short of
+        space. The need is judged against the least space that was in use since the last compaction."""
         tables = self._node.tables
-        measured_compaction, least_bytes = tables.compacted_revision, 0
+        last_measured_revision, least_used_bytes = tables.compacted_revision, 0
         while True:
             compacted, is_pending = tables.compacted_revision, tables.compaction_pending
-            has_just_compacted = compacted != measured_compaction and not is_pending
+            has_just_compacted = compacted != last_measured_revision and not is_pending
             if has_just_compacted:
-                await flush_tables(self._node)
+                await flush_tables(self._node)  # the freed space shows only after a flush
             space = await trio.to_thread.run_sync(self._store.space)
             if has_just_compacted:
-                measured_compaction, least_bytes = compacted, space.used_bytes
-            least_bytes = min(least_bytes, space.used_bytes)
-            is_needed = self._compacts and self._alarm.needs_compaction(space, least_bytes)
+                last_measured_revision, least_used_bytes = compacted, space.used_bytes
+            least_used_bytes = min(least_used_bytes, space.used_bytes)
+            is_needed = self._compacts and self._alarm.needs_compaction(space, least_used_bytes)
             if is_pending:
                 if is_needed or self._alarm.is_nearly_full(space):
                     await self._ask(ReclaimRequest(hurry=True))

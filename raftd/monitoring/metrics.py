@@ -243,14 +243,18 @@ class NodeMetrics:
             compacted,
         )
         about = "The maximum size of the data: the quota, or less if the disk fills up first."
-        yield gauge("etcd_server_quota_backend_bytes", about, self._alarms.own.capacity_bytes)
+        yield gauge("etcd_server_quota_backend_bytes", about, self._alarms.space_alarm.capacity_bytes)
         about = "Whether this member has a NOSPACE alarm or a nearly full disk."
-        yield gauge("raftd_nospace", about, self._alarms.own.is_raised or self._alarms.own.is_disk_full)
+        yield gauge(
+            "raftd_nospace",
+            about,
+            self._alarms.space_alarm.is_raised or self._alarms.space_alarm.is_disk_full,
+        )
         about = (
             "Whether this member has a CORRUPT alarm, which means that its data differs from the other "
             "members'."
         )
-        yield gauge("raftd_corrupt", about, self._alarms.own_data.is_raised)
+        yield gauge("raftd_corrupt", about, self._alarms.corrupt_alarm.is_raised)
         yield gauge("raftd_leases", "Leases.", row_count("leases"))
         yield gauge("raftd_sessions", "Client sessions, kept to deduplicate retries.", row_count("sessions"))
 

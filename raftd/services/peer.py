@@ -95,7 +95,7 @@ class PeerService:
     async def alarm(self, request: peer_pb2.AlarmRequest, call: Call) -> peer_pb2.AlarmReply:
         """Receive a member's alarm report as the leader, or raise or clear this member's own alarm. Raises
         Status."""
-        return await self._for_member(call).alarms.take(request)
+        return await self._for_member(call).alarms.handle_request(request)
 
     async def hash(self, request: peer_pb2.HashRequest, call: Call) -> peer_pb2.HashReply:
         """Compute the hash of this member's data for the leader. Raises Status."""

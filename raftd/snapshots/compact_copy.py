@@ -72,7 +72,7 @@ def write_all(file: BinaryIO, data: bytes) -> None:
 async def empty_change_buffer(node: Node, store: Store) -> AsyncIterator[None]:
     """Merge the change buffer, in which flushes collect changed rows, into the tables. Keep it empty, so that
     every release can read a copy that is made meanwhile. Raises Status."""
-    await trio.to_thread.run_sync(check_disk_space, store)  # on a full disk, no flush would end
+    await trio.to_thread.run_sync(check_disk_space, store)  # on a full disk, the flush would never finish
     with store.change_buffer.suspended():
         earlier_flush, deadline = node.applier.flush, current_time() + MERGE_WAIT_S
         # A flush that began before the suspension may still add to the buffer, so wait for it to end too.

@@ -30,12 +30,12 @@ class AlarmCalls:
 
     @property
     def quota_bytes(self) -> int:
-        return self._alarms.own.quota_bytes
+        return self._alarms.space_alarm.quota_bytes
 
     def raised(self) -> list[rpc_pb2.AlarmMember]:
         """Return the alarms that this node knows of."""
         return [
-            *(_alarm_member(member, rpc_pb2.NOSPACE) for member in self._alarms.raised()),
+            *(_alarm_member(member, rpc_pb2.NOSPACE) for member in self._alarms.out_of_space()),
             *(_alarm_member(member, rpc_pb2.CORRUPT) for member in self._alarms.corrupt()),
         ]
 
@@ -56,7 +56,9 @@ class AlarmCalls:
         if call.identity is not None and call.identity.role not in ADMIN_ROLES:
             raise admin_needed(call.identity.role)
         member = request.memberID
-        is_member = self._membership.cluster.member(member) is not None or member in self._alarms.raised()
+        is_member = (
+            self._membership.cluster.member(member) is not None or member in self._alarms.out_of_space()
+        )
         holder = member if is_member else CLUSTER_WIDE
         deadline = self._writes.deadline(call.deadline)
         if request.action == _ACTIVATE and request.alarm == rpc_pb2.NOSPACE:
@@ -67,10 +69,10 @@ class AlarmCalls:
             raise Status(errors.UNIMPLEMENTED, text, Outcome.NOT_DONE)
         if request.alarm == rpc_pb2.CORRUPT:
             return await self._clear_corrupt(member or self._own_id, deadline)
-        if holder not in self._alarms.raised():
+        if holder not in self._alarms.out_of_space():
             return []
         await self._set_no_space(holder, deadline, raised=False)
-        return [_alarm_member(member, rpc_pb2.NOSPACE)] if holder not in self._alarms.raised() else []
+        return [_alarm_member(member, rpc_pb2.NOSPACE)] if holder not in self._alarms.out_of_space() else []
 
     async def _clear_corrupt(self, member: int, deadline: float) -> list[rpc_pb2.AlarmMember]:
         """Clear a member's CORRUPT alarm."""
@@ -94,7 +96,7 @@ class AlarmCalls:
                 await self._alarms.clear_cluster_wide(others)
             return
         if member == self._own_id:
-            await self._alarms.order(raised=raised)
+            await self._alarms.set_space_alarm(raised=raised)
             return
         if self._membership.cluster.member(member) is None:
             raise errors.MEMBER_NOT_FOUND.not_done()

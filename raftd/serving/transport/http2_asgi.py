@@ -55,7 +55,7 @@ class Http2Responder:
         """True once the application has received the whole body."""
 
     async def receive(self) -> Mapping[str, Any]:
-        if self._expects_continue and not self._stream.has_ended_there:
+        if self._expects_continue and not self._stream.is_remote_closed:
             self.begin(100, [])
             self._output.send()
         if self._has_whole_body:

@@ -125,7 +125,7 @@ class ClientConnection(Connection[Response]):
             else:
                 self._on_response_headers(stream, response)
             return
-        stream.has_ended_there = True
+        stream.is_remote_closed = True
         if stream.reader.held_bytes and not response.code:  # a server may cut off a reply, and say why
             self._finish(stream, INTERNAL, "the last message is incomplete", ())
         elif response.code is not None:
@@ -152,10 +152,10 @@ class ClientConnection(Connection[Response]):
         self._close_stream(stream)
 
     def _close_stream(self, stream: Stream) -> None:
-        if stream.has_ended_here and stream.has_ended_there:
+        if stream.has_ended_here and stream.is_remote_closed:
             self._forget(stream.id)
         else:
-            self.reset(stream, ErrorCode.NO_ERROR if stream.has_ended_there else ErrorCode.CANCEL)
+            self.reset(stream, ErrorCode.NO_ERROR if stream.is_remote_closed else ErrorCode.CANCEL)
 
     def _take_data(self, number: int, flags: int, payload: bytes) -> None:
         super()._take_data(number, flags, payload)

@@ -196,7 +196,7 @@ class Connection[T]:
             if not payload:
                 self._frames_without_data += 1
             return  # sent before the other side knew that the stream had ended
-        if stream.has_ended_there:
+        if stream.is_remote_closed:
             self._reset_for_violation(stream, ErrorCode.STREAM_CLOSED)
             return
         stream.received_bytes += size
@@ -208,7 +208,7 @@ class Connection[T]:
                 return
         if flags & frames.PADDED:
             payload = _without_padding(payload)
-        ended = stream.has_ended_there = bool(flags & frames.END_STREAM)
+        ended = stream.is_remote_closed = bool(flags & frames.END_STREAM)
         if stream.is_refused:
             return
         self._take_messages(stream, payload, ended)
@@ -497,18 +497,18 @@ class Connection[T]:
             return
         self.outgoing.frames.append(ending)
         stream.has_ended_here = True
-        if stream.has_ended_there:
+        if stream.is_remote_closed:
             self._forget(stream.id)
         else:
-            self._on_ended_first(stream)
+            self._on_ended_before_peer(stream)
 
-    def _on_ended_first(self, stream: Stream) -> None:
+    def _on_ended_before_peer(self, stream: Stream) -> None:
         """Called when our side of a stream has ended before the other side."""
 
     def _grant(self, stream: Stream) -> None:
         """Replenish a stream's window by what its reader has consumed, if that is worth a frame."""
         increment = stream.ungranted_bytes - stream.untaken_bytes
-        if increment > self._grant_above_bytes and not stream.has_ended_there and stream.id in self.streams:
+        if increment > self._grant_above_bytes and not stream.is_remote_closed and stream.id in self.streams:
             stream.ungranted_bytes -= increment
             self._send_window_update(stream.id, increment)
 

@@ -41,7 +41,7 @@ class Stream:
     is_refused = False
     """True if further incoming data is dropped."""
     has_ended_here = False
-    has_ended_there = False
+    is_remote_closed = False
 
     def __init__(self, number: int, window: int) -> None:
         self.id = number

@@ -333,9 +333,9 @@ def _why_malformed(headers: Headers, pseudo: frozenset[bytes]) -> str:
 _RESPONSE_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 _SUCCESS_TRAILERS: Final[Headers] = _status_headers(OK, "", {})
 
-STARTED: Final = encoded(_RESPONSE_HEADERS)
+RESPONSE_HEADERS_BLOCK: Final = encoded(_RESPONSE_HEADERS)
 """The headers of a response."""
-ENDED: Final = encoded(_SUCCESS_TRAILERS)
+OK_TRAILERS_BLOCK: Final = encoded(_SUCCESS_TRAILERS)
 """The trailers of a successful call."""
 
 KNOWN_REQUESTS: Final = KnownBlocks(parse_request)

@@ -1,7 +1,7 @@
 """The server's side of an HTTP/2 connection: receives requests, and sends replies and statuses.
 
-While replies are small, grpc-go's bandwidth pings are answered late, or that client would ping after every
-reply. As a result, its flow-control windows grow more slowly on a high-latency link.
+While replies are small, the answers to grpc-go's bandwidth pings are delayed. Otherwise that client would
+ping after every reply. The price is that its flow-control windows grow more slowly on a high-latency link.
 """
 
 from typing import Any, Final
@@ -13,10 +13,10 @@ from raftd.shared.http2.events import Received
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import (
-    ENDED,
     KNOWN_REQUESTS,
+    OK_TRAILERS_BLOCK,
     PREFIX_BYTES,
-    STARTED,
+    RESPONSE_HEADERS_BLOCK,
     PlainReader,
     Request,
     http_refusal,
@@ -26,10 +26,14 @@ from raftd.shared.http2.header_blocks import Block, Headers, encoded
 _STREAM_ID_AT: Final = 5
 """The offset of the stream id in a frame's header."""
 # Constant parts of a unary reply, so that it can be built with a single join.
-_BEFORE_STARTED: Final = frames.header(len(STARTED), frames.HEADERS, frames.END_HEADERS, 0)[:_STREAM_ID_AT]
-_ENDED_FLAGS: Final = frames.END_HEADERS | frames.END_STREAM
-_BEFORE_ENDED: Final = frames.header(len(ENDED), frames.HEADERS, _ENDED_FLAGS, 0)[:_STREAM_ID_AT]
-_BEFORE_DATA: Final = bytes((frames.DATA, 0))
+_HEADERS_FRAME_PREFIX: Final = frames.header(
+    len(RESPONSE_HEADERS_BLOCK), frames.HEADERS, frames.END_HEADERS, 0
+)[:_STREAM_ID_AT]
+_TRAILERS_FLAGS: Final = frames.END_HEADERS | frames.END_STREAM
+_TRAILERS_FRAME_PREFIX: Final = frames.header(len(OK_TRAILERS_BLOCK), frames.HEADERS, _TRAILERS_FLAGS, 0)[
+    :_STREAM_ID_AT
+]
+_DATA_TYPE_AND_FLAGS: Final = bytes((frames.DATA, 0))
 
 BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """The payload of the pings with which grpc-go probes whether its windows are too small."""
@@ -82,7 +86,7 @@ class ServerConnection(Connection[Request]):
         if (
             isinstance(message, Chunks)
             or stream.is_answered
-            or not stream.has_ended_there
+            or not stream.is_remote_closed
             or size > stream.window
             or size > outgoing.window
             or size > outgoing.frame_bytes
@@ -90,25 +94,26 @@ class ServerConnection(Connection[Request]):
         ):
             self.start(stream)
             self.send(stream, message)
-            self.end(stream, ENDED)
+            self.end(stream, OK_TRAILERS_BLOCK)
             return
+        # The fast path: the whole reply fits at once, so its three frames are built in one step.
         outgoing.window -= size
         stream_id = stream.id.to_bytes(4, "big")
         outgoing.frames.append(
             b"".join(
                 (
-                    _BEFORE_STARTED,
+                    _HEADERS_FRAME_PREFIX,
                     stream_id,
-                    STARTED,
+                    RESPONSE_HEADERS_BLOCK,
                     size.to_bytes(3, "big"),
-                    _BEFORE_DATA,
+                    _DATA_TYPE_AND_FLAGS,
                     stream_id,
                     b"\0",
                     (size - PREFIX_BYTES).to_bytes(4, "big"),
                     message,
-                    _BEFORE_ENDED,
+                    _TRAILERS_FRAME_PREFIX,
                     stream_id,
-                    ENDED,
+                    OK_TRAILERS_BLOCK,
                 )
             )
         )
@@ -118,7 +123,7 @@ class ServerConnection(Connection[Request]):
         """Send the headers of the response. Idempotent."""
         if not stream.is_answered and stream.id in self.streams:
             stream.is_answered = True
-            self.outgoing.add_headers(stream.id, 0, STARTED)
+            self.outgoing.add_headers(stream.id, 0, RESPONSE_HEADERS_BLOCK)
 
     def end(self, stream: Stream, trailers: bytes) -> None:
         """End a call after all its messages. If there were none, `trailers` is the whole response. Does
@@ -149,7 +154,7 @@ class ServerConnection(Connection[Request]):
         is_output_small = self._last_output_bytes < PONG_HELD_BYTES and not self.outgoing.unsent_bytes
         return payload == BANDWIDTH_PING and is_output_small
 
-    def _on_ended_first(self, stream: Stream) -> None:
+    def _on_ended_before_peer(self, stream: Stream) -> None:
         # This makes gRPC clients stop sending.
         self.reset(stream, ErrorCode.NO_ERROR)
 
@@ -177,8 +182,9 @@ class ServerConnection(Connection[Request]):
             self._reset_by_id(stream_id, ErrorCode.REFUSED_STREAM)
         else:
             stream = Stream(stream_id, self.outgoing.stream_window)
-            stream.has_ended_there = ended
+            stream.is_remote_closed = ended
             self.streams[stream_id] = stream
+            # `http_status` is set only for a request that is not gRPC.
             if request.http_status and self._has_pages:
                 stream.reader = PlainReader(0)
             if request.http_status and not self._has_pages:
@@ -196,7 +202,7 @@ class ServerConnection(Connection[Request]):
 
     def _take_trailers(self, stream: Stream, ended: bool, trailers: Request) -> None:
         """Handle request trailers. gRPC clients send none, but they still end the stream."""
-        if stream.has_ended_there:
+        if stream.is_remote_closed:
             self._reset_for_violation(stream, ErrorCode.STREAM_CLOSED)
         elif not ended or not trailers.is_trailers:
             self._reset_for_violation(stream, ErrorCode.PROTOCOL_ERROR)

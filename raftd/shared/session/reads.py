@@ -44,13 +44,13 @@ add reads."""
 
 
 class PendingReads:
-    """The pending reads of all callers. A read that gets UNAVAILABLE is retried if `keep` is set, and fails
-    otherwise."""
+    """The pending reads of all callers. A read that gets UNAVAILABLE is retried if `retries_unavailable`, and
+    fails otherwise."""
 
-    def __init__(self, limits: PipelineLimits, totals: Totals, keep: bool) -> None:
+    def __init__(self, limits: PipelineLimits, totals: Totals, retries_unavailable: bool) -> None:
         self._limits = limits
         self._totals = totals
-        self._retries_unavailable = keep
+        self._retries_unavailable = retries_unavailable
         self.unsent: dict[int, _Entry] = {}
         self._sent: dict[int, _Entry] = {}
         self._next_number = 1
@@ -83,7 +83,8 @@ class PendingReads:
         return None
 
     def settle(self, number: int, body: bytes) -> bool:
-        """Finish a read with a reply from elsewhere. Return False if it has ended already."""
+        """Finish a read with the reply that a copy of it has got from another server. Return False if it has
+        ended already."""
         waiting = self._sent.get(number) or self.unsent.get(number)
         if waiting is None:
             return False
@@ -125,10 +126,10 @@ class PendingReads:
     def receive(self, results: Sequence[ReadResult], now: float, summary: ReplySummary) -> list[EndedReads]:
         """Process results from the current stream, ignoring those for reads that were not sent on it."""
         deliveries: list[tuple[FinishReads, list[tuple[int, int, str, bytes]]]] = []
-        finished: list[WaitingRead] = []
-        ended: list[tuple[int, int, str, bytes]] = []
+        finished_reads: list[WaitingRead] = []
+        callback_results: list[tuple[int, int, str, bytes]] = []
         retries: dict[int, _Entry] = {}
-        previous: FinishReads | None = None
+        previous_callback: FinishReads | None = None
         for number, code, text, body in results:
             waiting = self._sent.pop(number, None)
             if waiting is None:
@@ -142,17 +143,17 @@ class PendingReads:
                 continue
             else:
                 summary.unavailable = True
-            finished.append(read)
+            finished_reads.append(read)
             # Consecutive results with the same callback are delivered in one call.
-            if finish is not previous:
-                previous, ended = finish, []
-                deliveries.append((finish, ended))
-            ended.append((read.id, code, text, body))
-        if finished:
-            self._subtract(finished)
+            if finish is not previous_callback:
+                previous_callback, callback_results = finish, []
+                deliveries.append((finish, callback_results))
+            callback_results.append((read.id, code, text, body))
+        if finished_reads:
+            self._subtract(finished_reads)
         if retries:
             self.unsent = retries | self.unsent
-        return [(finish, named(ReadResult, ended)) for finish, ended in deliveries]
+        return [(finish, named(ReadResult, callback_results)) for finish, callback_results in deliveries]
 
     def on_stream_ended(self) -> None:
         """Requeue the unanswered reads for the next stream, in order."""
@@ -180,8 +181,8 @@ class PendingReads:
     def _fail(self, numbers: Iterable[int], code: int, text: str, body: bytes = b"") -> list[EndedReads]:
         deliveries: list[EndedReads] = []
         for number in numbers:
-            waiting = self._sent if number in self._sent else self.unsent
-            read, finish = waiting.pop(number)
+            queue = self._sent if number in self._sent else self.unsent
+            read, finish = queue.pop(number)
             self._subtract((read,))
             deliveries.append((finish, [ReadResult(read.id, code, text, body)]))
         return deliveries

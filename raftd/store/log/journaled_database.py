@@ -111,12 +111,16 @@ class JournaledEnvironment:
         replay."""
         self._unjournaled_changes: list[tuple[str, bytes, bytes | None]] = []
         """Changes that are in the transaction already, and will be journaled with the next record."""
-        self._uncommitted_bytes = self._committed_bytes = 0
+        self._uncommitted_bytes = 0
+        self._committed_bytes = 0
+        """The total of all commits since the database was opened."""
         self.commit_due: float | None = None
         """When the next LMDB commit is due (monotonic clock); None if there is nothing to commit."""
         self.is_commit_postponed = False
         """True after a commit has found no space, until a commit succeeds."""
         self._step_bytes = draw_step_bytes()
+        """The uncommitted bytes at which a commit is due. It is random, so that members do not commit at
+        once."""
 
     def recover(self) -> None:
         """Replay the journal records that the database lacks. Raises `CorruptRecord`."""
@@ -178,7 +182,7 @@ class JournaledEnvironment:
         ):
             self.commit()
         # The journal's file is the reserve for a full disk, so it must grow to its full size even if early
-        # commits keep the journal from filling.
+        # commits keep the journal from filling. So it grows in step with all bytes that were written.
         wanted_bytes = max(self._journal.used_bytes, min(self._committed_bytes, JOURNAL_BYTES))
         if self._journal.needs_preallocation(wanted_bytes):
             with self._environment.timed:

@@ -196,7 +196,7 @@ def test_requests_arrive_whole(calls, padding, takes_late, with_extensions) -> N
         other.exchange()
         assert before > sum(map(len, rest.values())) or takes_late or len(ended) == len(calls)
     assert received == expected
-    assert all(stream.has_ended_there for stream in ours.streams.values())
+    assert all(stream.is_remote_closed for stream in ours.streams.values())
     assert other.h2.outbound_flow_control_window == CONNECTION_WINDOW - ours._ungranted_bytes
 
 

@@ -14,7 +14,7 @@ from raftd.shared.http2 import frames
 from raftd.shared.http2.client import Ended, meaning_of_reset
 from raftd.shared.http2.events import GoingAway, Received, Refused, Reset
 from raftd.shared.http2.frames import ErrorCode, Setting
-from raftd.shared.http2.grpc import ENDED as TRAILERS
+from raftd.shared.http2.grpc import OK_TRAILERS_BLOCK as TRAILERS
 from raftd.shared.http2.grpc import refusal
 from raftd.shared.http2.header_blocks import encoded
 from tests.unit.http2.wire import (

@@ -1,4 +1,4 @@
-"""The directory's record of an upgrade that may have changed no server.
+"""A record, in the operator's setup directory, of an upgrade that may have changed no server.
 
 The machines record an upgrade only once they have installed it, and an upgrade that fails earlier may not
 even have reached them. Without this record, a rollback would then undo the previous, successful upgrade.
@@ -27,7 +27,8 @@ def forget(directory: Path) -> None:
 
 
 def changed_no_server(directory: Path, number: int) -> bool:
-    """True if an upgrade was attempted after the one with this number."""
+    """True if the last attempted upgrade has changed no server. That is so if `number`, the number of the
+    servers' latest upgrade or rollback, is still the one that the attempt found."""
     if (text := read_text(directory / FILE)) is None:
         return False
     with suppress(ValueError, TypeError, KeyError):  # without a number, the attempt ended before any change

@@ -36,7 +36,7 @@ async def echo_on_client_port(channel: Any, padding: bytes) -> object:
 async def probe_path(
     dialled: AbstractAsyncContextManager[Any], timeout_s: float, echo: Echo = echo_on_client_port
 ) -> PathFault.ValueType:
-    """Return what is wrong with the path of a new channel; `NO_FAULT` is false. A refusal of the call counts
+    """Return what is wrong with the path of a new channel; `NO_FAULT` is falsy. A refusal of the call counts
     as an answer."""
     # `fault` always holds what to report if the next step fails or times out.
     fault = table_pb2.NO_CONNECTION

@@ -133,7 +133,9 @@ async def test_a_nearly_full_follower_hurries_the_compaction_whatever_the_retent
         await until(lambda: member.node.tables.compacted_revision == revision)
         await member.flush_tables()
         assert member.node.tables.compaction_pending
-        member.server.duties.alarms.own.quota_bytes = int(member.server.core.store.space().used_bytes / 0.85)
+        member.server.duties.alarms.space_alarm.quota_bytes = int(
+            member.server.core.store.space().used_bytes / 0.85
+        )
         await until(lambda: not member.node.tables.compaction_pending)
 
 

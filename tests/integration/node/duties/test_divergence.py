@@ -50,7 +50,7 @@ def skip_entries_with(member, text):
 
 
 def is_diverged(member):
-    return member.server.duties.alarms.own_data.has_diverged
+    return member.server.duties.alarms.corrupt_alarm.has_diverged
 
 
 async def write_until(member, condition):
@@ -109,7 +109,7 @@ async def test_a_diverged_majority_does_not_outvote_the_member_that_is_right(tmp
         await until(lambda: all(it.node.node_id in leader.node.health.conditions() for it in wrong))
         await leader.call(MAINTENANCE["MoveLeader"], target)
         await compare(members)
-        assert not right.server.duties.alarms.own_data.is_raised
+        assert not right.server.duties.alarms.corrupt_alarm.is_raised
         assert await right.get(b"key") == b"skipped"
         assert await refused(right, KV["Put"], PUT) == (*errors.CORRUPT, Outcome.NOT_DONE)
         for member in wrong:

@@ -51,7 +51,7 @@ async def test_concurrent_writers_stop_at_the_quota(tmp_path, value_bytes):
 async def test_a_write_that_exceeds_a_members_own_quota_is_refused_there(tmp_path):
     async with serving(tmp_path, 3) as members:
         follower = (await members.followers())[0]
-        follower.server.duties.alarms.own.quota_bytes = 512 * KIB
+        follower.server.duties.alarms.space_alarm.quota_bytes = 512 * KIB
         large = rpc_pb2.PutRequest(key=b"k", value=bytes(512 * KIB))
         assert await refused(follower, KV["Put"], large) == NO_SPACE
         assert await refused(follower, KV["Txn"], txn(large)) == NO_SPACE

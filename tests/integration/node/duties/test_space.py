@@ -221,7 +221,7 @@ async def test_an_operator_raises_and_clears_alarms(tmp_path: Path, disks: dict[
             assert await alarms(member, action=Alarm.DEACTIVATE, **of_other) == []
             await leader.put(b"k", b"v")
         disks[one.configuration.name] = disks[other.configuration.name] = FULL
-        await until(lambda: len(leader.server.duties.alarms.raised()) == 2)
+        await until(lambda: len(leader.server.duties.alarms.out_of_space()) == 2)
         of_one = {"memberID": one.node.raft.node_id, "alarm": rpc_pb2.NOSPACE}
         assert await alarms(leader, action=Alarm.DEACTIVATE, **of_one) == [], "its disk is still full"
         assert await refused(leader, KV["Put"], PUT) == NO_SPACE
@@ -272,7 +272,7 @@ async def test_the_leader_learns_of_an_alarm_without_a_member(tmp_path: Path) ->
     store = SimpleNamespace(files=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     await alarms.raise_cluster_wide()
-    assert alarms.raised() == [0]
+    assert alarms.out_of_space() == [0]
     assert node.gates.lacks_space
 
 
@@ -290,7 +290,7 @@ async def test_clearing_an_alarm_without_a_member_reaches_the_leader(tmp_path: P
     store = SimpleNamespace(files=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     await alarms.raise_cluster_wide()
-    await alarms.take(AlarmRequest(action=AlarmRequest.TELL, sender=2, ends_common=True))
+    await alarms.handle_request(AlarmRequest(action=AlarmRequest.TELL, sender=2, ends_common=True))
     assert told == [True, False]
 
 

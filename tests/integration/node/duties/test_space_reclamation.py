@@ -61,7 +61,7 @@ def test_only_a_file_of_mostly_free_pages_is_fragmented() -> None:
 async def test_the_leader_compacts_for_a_follower_with_less_space(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader, follower = await members.leader(), (await members.followers())[0]
-        alarm = follower.server.duties.alarms.own
+        alarm = follower.server.duties.alarms.space_alarm
         alarm.quota_bytes = 4 * MIB
         with capture_logs() as lines:
             for _ in range(30):
