@@ -113,7 +113,7 @@ function whyNotEditable(value) {
 function escapesNote(name) {
   const meanings = { "\\t": "a tab", "\\n": "a line feed", "\\r": "a carriage return" };
   const escapes = new Set(name.split(ESCAPE).filter((part, at) => at % 2 && part !== "\\\\"));
-  const told = [...escapes].map((escape) => `${escape} stands for ${meanings[escape] ?? (escape[1] === "x" ? "one byte" : "one character")}`);
+  const told = [...escapes].map((sequence) => `${sequence} stands for ${meanings[sequence] ?? (sequence[1] === "x" ? "one byte" : "one character")}`);
   return told.length ? `In this name, ${told.join(", and ")}. For a backslash, type two.` : "";
 }
 

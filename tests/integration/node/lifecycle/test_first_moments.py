@@ -64,7 +64,7 @@ async def test_a_node_that_has_just_started_does_not_hide_an_alarm(tmp_path, mon
 
     async def report_late(self, leader):
         await may_report.wait()
-        self.own.set_manually(raised=True)
+        self.space_alarm.set_manually(raised=True)
         await report(self, leader)
 
     monkeypatch.setattr(alarms.Alarms, "_report", report_late)
