@@ -11,9 +11,14 @@ from bench.clusters.records import ClusterRecord
 
 def delaying_prefixes(cluster: ClusterRecord, delay_ms: float) -> Mapping[str, Sequence[str]]:
     """Return the wrapper command of each node, for `booted`. Raises ClusterFailed."""
+    prefix = delaying_prefix(delay_ms)
+    return {node.name: prefix for node in cluster.nodes} if prefix else {}
+
+
+def delaying_prefix(delay_ms: float) -> Sequence[str]:
+    """Return the words to put before a server's command; none without a delay. Raises ClusterFailed."""
     if not delay_ms:
-        return {}
+        return ()
     if platform.machine() not in sync_delay.SYSTEM_CALLS:
         raise ClusterFailed(f"--sync-delay works only on {' and '.join(sync_delay.SYSTEM_CALLS)} processors")
-    wrapper = (sys.executable, "-I", "-S", sync_delay.__file__, str(delay_ms))
-    return {node.name: wrapper for node in cluster.nodes}
+    return sys.executable, "-I", "-S", sync_delay.__file__, str(delay_ms)

@@ -14,10 +14,11 @@ COMPARISONS = steady production sustained million plaintext plain equal-timeouts
 COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
 # A generator and the servers that it starts import the installation's packages, and only `docs` and `tests` from this checkout.
 ON_INSTALLATION = PYTHONSAFEPATH=1 PYTHONPATH="$$(realpath $(INSTALLED)/opt/raftd/venv/lib/python*/site-packages):$(CURDIR)"
-GENERATORS = command_times large_store long_steps nginx_hop queues
+GENERATORS = command_times large_store long_steps nginx_hop ordinary_load queues
 ARGUMENT_command_times = $(COMPILED_BIN)/clientctl
 ARGUMENT_large_store = $(COMPILED_BIN)
 ARGUMENT_nginx_hop = $(COMPILED_BIN)/raftd-bench
+ARGUMENT_ordinary_load = $(COMPILED_BIN) build/etcdload
 COMPARE = $(COMPILED_BIN)/raftd-bench compare --quick --peer-load build/etcdload --peer-load-only --rounds $(ROUNDS) --trials 0
 PRODUCTION = --production --sync-delay 2
 # A flush comes after ten seconds at the latest, so each of these runs includes one.

@@ -41,8 +41,8 @@ FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock
 FAILOVER_ROWS = ("ms without a write", "longest wait of a call, in s", "failed writes in all trials")
 FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
 LINE_WIDTH = 130
-COMMANDS, LARGE_STORE, LONG_STEPS, NGINX, QUEUES = OF_OTHER_MODULES = (
-    *("commands", "large store", "long steps", "nginx", "queues"),
+COMMANDS, LARGE_STORE, LONG_STEPS, NGINX, ORDINARY_LOAD, QUEUES = OF_OTHER_MODULES = (
+    *("commands", "large store", "long steps", "nginx", "ordinary load", "queues"),
 )
 """These blocks are measured and written by the modules of their subjects."""
 PLAIN_TASKS = {

@@ -33,6 +33,15 @@ SAMPLE_S = 0.25
 """A sample of a large process's memory takes milliseconds, which would slow down what is timed."""
 
 
+def single_member(server, folder, guard):
+    """Return the command that starts raftd or etcd as a cluster of one, and its address for clients."""
+    address, peer = (f"127.0.0.1:{guard.take_free()}" for _ in range(2))
+    argv = [server, "--name=n1", f"--data-dir={folder}/data", f"--initial-cluster=n1=http://{peer}"]
+    argv += [f"--{kind}-client-urls=http://{address}" for kind in ("listen", "advertise")]
+    argv += [f"--{kind}-peer-urls=http://{peer}" for kind in ("listen", "initial-advertise")]
+    return argv, address
+
+
 @contextmanager
 def running(argv, address):
     """Yield a server's process id once it has served a linearizable read, and stop it afterwards."""
@@ -76,11 +85,8 @@ def measure(server, restorer, keys):
     """Return the samples of each row."""
     samples = defaultdict(list)
     with TemporaryDirectory() as folder, closing(PortGuard()) as guard:
-        address, peer = (f"127.0.0.1:{guard.take_free()}" for _ in range(2))
+        argv, address = single_member(server, folder, guard)
         snapshot, restored = Path(folder, "snapshot.db"), Path(folder, "restored")
-        argv = [server, "--name=n1", f"--data-dir={folder}/data", f"--initial-cluster=n1=http://{peer}"]
-        argv += [f"--{kind}-client-urls=http://{address}" for kind in ("listen", "advertise")]
-        argv += [f"--{kind}-peer-urls=http://{peer}" for kind in ("listen", "initial-advertise")]
         with running(argv, address) as pid:
             began = time.monotonic()
             trio.run(write_keys, address, keys)

@@ -19,7 +19,7 @@ from bench.config import COMPARE_COMPACTING_S
 from bench.main import main
 from bench.results.compare_tables import rate_of
 from bench.trials.faults import SIGNAL_FAULTS
-from docs.generators import large_store
+from docs.generators import large_store, ordinary_load
 from docs.generators.figures import BLOCKS, OF_OTHER_MODULES, PAGE, README, ROOT, fill_pages, medians
 
 BLOCK = r"(?s)<!-- figures: (.+?) -->(.*?)<!-- end -->"
@@ -161,8 +161,9 @@ def test_a_failed_comparison_leaves_only_its_own_blocks(documents, copy):
     assert len(outdated) == len(unchanged)
 
 
-def test_the_page_has_a_block_for_each_generator():
-    assert {name for name, _ in re.findall(BLOCK, (ROOT / PAGE).read_text())} >= set(OF_OTHER_MODULES)
+def test_the_pages_have_a_block_for_each_generator():
+    pages = (ROOT / README).read_text() + (ROOT / PAGE).read_text()
+    assert {name for name, _ in re.findall(BLOCK, pages)} >= set(OF_OTHER_MODULES)
 
 
 PROGRAMS = Path(sys.executable).parent
@@ -191,3 +192,15 @@ def test_a_small_store_fills_its_column(monkeypatch):
     samples = large_store.measure(PROGRAMS / "raftd", PROGRAMS / "clientctl", keys=200)
     assert {"s to write the keys", "MiB allocated by the restore"} < samples.keys()
     assert all(value > 0 for (value,) in samples.values())
+
+
+def test_an_ordinary_load_is_compared_on_both_disks(monkeypatch):
+    def measure(server, etcdload, sync_delay_ms, *sizes):
+        return {"p50_ms": (1.5 if server == "raftd" else 1.0) + sync_delay_ms, "p99_ms": 4.0}
+
+    monkeypatch.setattr(ordinary_load.etcd, "find", lambda: "etcd")
+    monkeypatch.setattr(ordinary_load, "measure", measure)
+    block = ordinary_load.block("raftd", "etcdload")
+    assert "| median write latency in ms, fast disk | 1.0 | 1.5, 1.50× |" in block
+    assert "| median write latency in ms, syncs delayed by 2 ms | 3.0 | 3.5, 1.17× |" in block
+    assert "| p99 write latency in ms, fast disk | 4.0 | 4.0, 1.00× |" in block
