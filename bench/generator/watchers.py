@@ -169,6 +169,7 @@ class Watchers:
                 nursery.start_soon(write, number, free_since > self._due_time(number))
         await trio.sleep_until(self.end)
         # Retry END until it is acknowledged. Watchers stop at the first one, so duplicates are harmless.
+        # This loop retries a call, so there is no event to wait for.
         while not await self._put(writer, END, self._acknowledged_count, 0):  # noqa: ASYNC110
             await trio.sleep(self._interval_s)
 

@@ -135,8 +135,8 @@ def _join_member(
     for member in cluster.members:
         if change.directory_id in (member.id, member.directory_id):
             return cluster, member.id
-    if namesake := next((member for member in cluster.members if member.name == change.name), None):
-        _check_auto_replacement(cluster, namesake, change, view)
+    if same_name_member := next((member for member in cluster.members if member.name == change.name), None):
+        _check_auto_replacement(cluster, same_name_member, change, view)
         cluster, _ = _replace_member(cluster, change, view)
     urls = set(change.peer_urls)
     added_members = [

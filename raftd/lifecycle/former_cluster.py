@@ -1,7 +1,7 @@
 """Keeps clients away from a node that has bootstrapped a cluster in the place of another cluster's member.
 
 The first node of a cluster that has grown may still have flags that name only itself. If that node loses its
-volume, it bootstraps a new cluster, and only the calls from its former peers reveal the mistake. Those calls
+volume, it bootstraps a new cluster, and only the calls from its former peers reveal the old one. Those calls
 end when the member is removed, but clients may still list the node. So a marker file makes the decision to
 refuse clients permanent. `raftd.lifecycle.start_rules` has the rule.
 """

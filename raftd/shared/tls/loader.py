@@ -448,6 +448,7 @@ def _is_signed_by(revocation_list: x509.CertificateRevocationList, ca: x509.Cert
     try:
         if revocation_list.issuer != ca.subject:
             return False
+        # The type of `public_key` includes keys that cannot sign, which a CA does not have.
         return bool(revocation_list.is_signature_valid(ca.public_key()))  # type: ignore[arg-type]
     except (InvalidSignature, *PARSE_ERRORS):
         return False
